@@ -137,7 +137,7 @@ impl Sim {
         }
     }
 
-    /// Runs a random action on the process's owner: a tick, a close or a commit.
+    /// Runs a random action on the process's owner: a tick, a close, a rest or a commit.
     pub(crate) fn work(&self, process: &mut Process, takeovers: u64) {
         let dice = self.state().rng.random_range(0..100);
         let now = self.now();
@@ -147,6 +147,8 @@ impl Sim {
                 self.run_background(process, takeovers, "close", |owner| owner.close(now));
                 self.drop_owner(process);
             }
+            17..23 => self.run_background(process, takeovers, "rest", |owner| _ = owner.rest(now)),
+            23..29 => self.run_background(process, takeovers, "close files", Owner::close_files),
             _ => {
                 let requests = self.requests(process);
                 self.commit(process, now, requests, takeovers);
@@ -279,7 +281,7 @@ impl Sim {
         let Some(mut process) = process else { return };
         // A process that was paused mid-operation still uses the time that it read before the pause.
         let now = if self.state().rng.random_bool(0.5) { process.fenced_at } else { self.now() };
-        let what = self.state().rng.random_range(0..4);
+        let what = self.state().rng.random_range(0..5);
         let requests = self.requests(&process);
         self.note(format_args!("fenced process {} continues", process.number));
         if let Some(owner) = &mut process.owner {
@@ -287,6 +289,7 @@ impl Sim {
             process.gate.work(|| match what {
                 0 => owner.tick(now),
                 1 => owner.close(now),
+                2 => _ = owner.rest(now),
                 _ => {
                     let answers = owner.commit(now, requests);
                     self.record_verdict(fenced_acknowledges_nothing::check(lsn, &answers));

@@ -24,5 +24,5 @@ pub use disk::DiskFs;
 pub use error::{Error, ErrorKind, Result};
 pub use fs::{DirEntry, EntryKind, File, Fs, Metadata, Space};
 pub use lock::{DirectoryLock, LockError};
-pub use publish::{publish, publish_new};
+pub use publish::{publish, publish_new, replace_unsynced};
 pub use sim::{SimClient, SimFs};

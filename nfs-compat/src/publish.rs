@@ -38,6 +38,14 @@ pub fn publish_new(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> R
     fs.sync_dir(directory)
 }
 
+/// Replaces a file whose readers verify it and can do without it. This is neither atomic nor durable.
+pub fn replace_unsynced(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> Result<()> {
+    match fs.unlink(path) {
+        Err(error) if !error.is_not_found() => Err(error),
+        Ok(()) | Err(_) => fs.create(path)?.write_at(bytes, 0),
+    }
+}
+
 /// True for the temporary file of a running or interrupted publication.
 pub fn is_temporary(name: &str) -> bool {
     let number = name.strip_suffix(SUFFIX).and_then(|rest| rest.rsplit_once('.'));

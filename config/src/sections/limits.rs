@@ -28,6 +28,8 @@ section! {
         /// Bytes of mail per second that one user may fetch and search while other users are active. "0"
         /// means no limit.
         user_read_rate: Size = Size::mebibytes(64),
+        /// The memory for open accounts. Above it, unused ones are closed, least recently used first.
+        account_memory: Size = Size::mebibytes(1024),
         /// Maximum unauthenticated connections per address.
         connections_unauthenticated: u32 = 100,
         /// Maximum mailboxes per account.
@@ -68,6 +70,9 @@ pub(super) fn check(limits: &Limits, reader: &mut Reader<'_>) {
         }
     }
     check_memory(limits.user_memory, "limits.user_memory", reader);
+    if limits.account_memory < Size::mebibytes(1) {
+        reader.complain_at("limits.account_memory", "write a size of 1M or more");
+    }
 
     let counts = [
         ("limits.connections", limits.connections, 1_000_000),

@@ -17,8 +17,8 @@ const NOT_ON_EDGES: &str = "mail dict replication quota lmtp sieve search events
     backup log.audit listen.lmtp listen.sasl listen.quota_policy listen.peer auth.passdb auth.userdb auth.master_separator \
     auth.failure_delay auth.failure_delay_max auth.failure_forgive limits.connections_per_user limits.message_size \
     limits.user_searches limits.user_memory limits.user_read_rate limits.mailboxes limits.imap_idle_timeout \
-    limits.pop3_idle_timeout limits.managesieve_idle_timeout quirks.pop3_uidl_format quirks.imap_separator \
-    quirks.imap_below_inbox quirks.pop3_lock quirks.imap_workarounds quirks.pop3_workarounds";
+    limits.account_memory limits.pop3_idle_timeout limits.managesieve_idle_timeout quirks.pop3_uidl_format \
+    quirks.imap_separator quirks.imap_below_inbox quirks.pop3_lock quirks.imap_workarounds quirks.pop3_workarounds";
 
 section! {
     /// `[node]`

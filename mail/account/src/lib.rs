@@ -23,7 +23,7 @@ pub use api::fencing::{Fencing, Witness};
 pub use api::open_retry::{OpenRetry, Shortfall};
 pub use api::{Change, Maintenance, Numbering, Refused, Reply, Request, Scan, Ticket};
 pub use owner::open::OpenError;
-pub use owner::{Limits, Now, Owner, Setup};
+pub use owner::{Limits, Now, Owner, Rest, Setup};
 pub use reader::cache::fields::Fields;
 pub use reader::cache::record::CachedFields;
 pub use reader::{ReadError, Reader};

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - LSNs increase by one, within a segment and across segments. None is used twice.
 //! - A [`Mark`] is returned only after the bytes and the file's directory entry are synced.
+//! - A writer that has closed its file continues only if the file still ends at its last mark.
 //! - A failed write or sync disables the writer permanently (L-FS2). Its unsynced records are definitely
 //!   excluded once a successor that pins the last mark is synced.
 //!
@@ -18,7 +19,7 @@
 //! records           as `record.rs` describes them
 //! ```
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bincode::Options;
@@ -201,7 +202,9 @@ pub enum WriteError {
 /// The only writer of one segment.
 pub struct Writer {
     fs: Arc<dyn Fs>,
-    file: Box<dyn File>,
+    path: PathBuf,
+    /// `None` between [`Self::close_file`] and [`Self::reopen`].
+    file: Option<Box<dyn File>>,
     header: Header,
     /// Header and records that are not written yet.
     buffer: Vec<u8>,
@@ -225,10 +228,12 @@ impl Writer {
         if header.previous.is_none() || !fs.exists(directory)? {
             fs.create_dir_all(directory)?;
         }
-        let file = fs.create(&directory.join(header.name.to_string()))?;
+        let path = directory.join(header.name.to_string());
+        let file = Some(fs.create(&path)?);
         let lsn = header.first_lsn.saturating_sub(1);
         Ok(Self {
             fs,
+            path,
             file,
             header,
             buffer,
@@ -280,6 +285,27 @@ impl Writer {
         self.dead
     }
 
+    /// Releases the descriptor until [`Self::reopen`].
+    pub fn close_file(&mut self) {
+        self.file = None;
+    }
+
+    /// Opens the file again if it was closed. Returns false if the owner must start the next segment instead.
+    pub fn reopen(&mut self) -> bool {
+        if self.file.is_some() {
+            return true;
+        }
+        if self.dead || self.mark.is_none() || !self.buffer.is_empty() {
+            return false;
+        }
+
+        let Ok(file) = self.fs.open_write(&self.path) else { return false };
+        if file.metadata().is_ok_and(|found| found.length == u64::from(self.synced)) {
+            self.file = Some(file);
+        }
+        self.file.is_some()
+    }
+
     /// Buffers a record for the next sync, and returns its position.
     pub fn append(&mut self, record: &Record) -> Result<Position, WriteError> {
         if self.dead {
@@ -317,19 +343,21 @@ impl Writer {
             return Ok(mark);
         }
 
+        let Some(file) = &self.file else { return Err(WriteError::Dead(self.name())) };
+
         // Allocate first, so that a full disk fails before any write and leaves the writer usable.
         if self.len() > self.preallocated {
             let space = self.len().next_multiple_of(PREALLOCATE_BYTES);
-            self.file.allocate(space)?;
+            file.allocate(space)?;
             self.preallocated = space;
         }
 
         // The flag is cleared only if every step succeeds (L-FS2).
         self.dead = true;
-        self.file.write_at(&self.buffer, u64::from(self.synced))?;
+        file.write_at(&self.buffer, u64::from(self.synced))?;
         match self.mark {
-            None => self.fs.sync_new(&*self.file)?,
-            Some(_) => self.file.sync()?,
+            None => self.fs.sync_new(&**file)?,
+            Some(_) => file.sync()?,
         }
 
         self.hasher.update(&self.buffer);

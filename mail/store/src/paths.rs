@@ -23,6 +23,7 @@
 //! HOME/.roost/c/              checkpoints
 //! HOME/.roost/p/              checkpoint pages for other nodes
 //! HOME/.roost/location        the store's location, if set by `mail.location`
+//! HOME/.roost/scanned         the directory times and the sweep's schedule, for the next owner
 //! HOME/.roost/hold/           removed bodies, kept until no reader can be using them
 //! ```
 

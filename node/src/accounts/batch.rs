@@ -1,5 +1,5 @@
 //! Runs one batch of an account's work on a worker thread: opens the account if needed, commits queued
-//! requests, does background work, and closes it when idle.
+//! requests, does background work, and lets it rest when it is unused.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -17,6 +17,9 @@ use crate::accounts::error::AccountError;
 use crate::accounts::registry::backup_only::is_capture;
 use crate::pool::Job;
 use crate::time;
+
+/// How often a resting account is checked for having lost its epoch.
+const RESTING_CHECK_S: u64 = 60;
 
 /// The work taken from the queue for one run of an account's job.
 struct AccountBatch {
@@ -82,6 +85,12 @@ impl Account {
 
         let owner = self.drop_if_home_changed(owner);
         let mut owner = if batch.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
+        if (needed || self.activity.sessions() > 0)
+            && let Some(open) = &mut owner
+        {
+            self.wake(open);
+            owner = self.drop_if_broken(owner);
+        }
         for request in batch.loss_requests {
             owner = self.handle_loss_request(owner, request);
         }
@@ -118,25 +127,20 @@ impl Account {
             self.finish_batch(open);
         }
 
-        if owner.as_ref().is_some_and(|open| !open.is_healthy()) {
-            tracing::error!(user = %self.user, account = %self.id, "the owner's state is no longer reliable; the account will be reopened from disk");
-            if self.shared.volume == Volume::Shared {
-                self.shared.epochs.release(self.id);
-            }
-            self.mark_closed();
-            owner = None;
-            // Reopen now, so that data missing from the volume is reported even without a request.
-            if batch.tick {
-                self.schedule_reopen(Duration::ZERO);
-            }
+        // Reopen at once, so that data missing from the volume is reported even without a request.
+        let must_reopen = batch.tick && owner.as_ref().is_some_and(|open| !open.is_healthy());
+        owner = self.drop_if_fenced(self.drop_if_broken(owner));
+        if must_reopen {
+            self.schedule_reopen(Duration::ZERO);
         }
-        owner = self.drop_if_fenced(owner);
 
-        let idle = batch.tick && self.is_idle(time::unix_us());
-        self.queue.lock().was_idle = idle && owner.is_some();
-        if idle || batch.close.is_some() {
+        let is_unused = batch.tick && owner.is_some() && self.is_unused(time::unix_us());
+        if batch.close.is_some() {
             self.close_owner(owner.take());
+        } else if is_unused {
+            owner = self.drop_if_broken(owner.and_then(|open| self.rest_or_close(open)));
         }
+        self.queue.lock().was_idle = is_unused && owner.is_none();
 
         if let Some(sender) = batch.hold {
             if let Some(open) = &mut owner {
@@ -159,6 +163,20 @@ impl Account {
             }
         }
         owner
+    }
+
+    /// Drops an owner that no longer knows what is committed.
+    fn drop_if_broken(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
+        if owner.as_ref().is_none_or(|open| open.is_healthy()) {
+            return owner;
+        }
+
+        tracing::error!(user = %self.user, account = %self.id, "the owner's state is no longer reliable; the account will be reopened from disk");
+        if self.shared.volume == Volume::Shared {
+            self.shared.epochs.release(self.id);
+        }
+        self.mark_closed();
+        None
     }
 
     /// Drops the owner if its epoch has ended. The next owner does the pending write-back.
@@ -198,6 +216,7 @@ impl Account {
     pub(super) fn finish_batch(&self, owner: &mut Owner) {
         self.publish(owner);
         self.count_heals(owner);
+        self.residence.measure(owner);
         self.times.wanted_us.store(owner.wants_tick().unwrap_or(u64::MAX), Ordering::Relaxed);
         self.times.stalls.store(owner.stalls(), Ordering::Relaxed);
         self.times.pending_uids.store(owner.snapshot().pending_uids as u64, Ordering::Relaxed);
@@ -207,19 +226,33 @@ impl Account {
     /// Clears the published state after the owner has been dropped.
     pub(super) fn mark_closed(&self) {
         *self.reader.lock() = None;
+        self.unload_indexes();
+        self.residence.clear();
+        self.epoch.store(0, Ordering::Relaxed);
+        self.times.pending_bodies.store(0, Ordering::Relaxed);
+        self.snapshot.send_replace(None);
+    }
+
+    /// Frees the text index and the virtual mailboxes, which are loaded on demand.
+    pub(super) fn unload_indexes(&self) {
         *self.text.index.lock() = None;
         if self.activity.sessions() == 0 {
             for mailbox in self.virtuals.all.iter() {
                 mailbox.unload();
             }
         }
-        self.epoch.store(0, Ordering::Relaxed);
-        self.times.pending_bodies.store(0, Ordering::Relaxed);
-        self.snapshot.send_replace(None);
     }
 
-    /// Whether the account has background work to do.
+    /// Whether the account has background work to do. A resting one catches up with all else when it wakes.
     pub(super) fn is_due(&self, now_us: u64) -> bool {
+        if self.residence.is_resting() && self.activity.sessions() == 0 {
+            let is_its_turn =
+                (now_us / 1_000_000 + u64::from(self.id.bucket())).is_multiple_of(RESTING_CHECK_S);
+            return now_us >= self.times.wanted_us.load(Ordering::Relaxed)
+                || self.wastes_slot(now_us)
+                || is_its_turn && self.epoch_is_over();
+        }
+
         let open = self.snapshot.borrow().is_some();
         let stalled = self.shared.volume == Volume::Shared
             && self.times.stalls.load(Ordering::Relaxed) != self.shared.monitor.stalls();
@@ -229,15 +262,9 @@ impl Account {
             || self.needs_uids()
             || self.has_read_failures()
             || self.rescan_is_due(now_us)
-            || self.is_idle(now_us)
+            || self.is_unused(now_us)
             || self.wastes_slot(now_us)
             || self.epoch_is_over())
-    }
-
-    fn is_idle(&self, now_us: u64) -> bool {
-        self.activity.sessions() == 0
-            && self.backups.load(Ordering::Acquire) == 0
-            && (self.is_backup_only() || self.times.is_idle(now_us) || self.is_surplus(now_us))
     }
 
     /// Whether the account's data may be sent to clients (L-LE1, L-LE2). On a shared volume, this node must

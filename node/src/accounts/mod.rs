@@ -112,6 +112,8 @@ pub struct RegistryContext {
     /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
     pub sharing: Option<model::MailboxName>,
     pub slots: AccountSlots,
+    /// `limits.account_memory`.
+    pub memory_bytes_max: u64,
     pub virtuals: Vec<Arc<account::virtual_mailbox::VirtualDefinition>>,
     pub indexer: Option<text_index::TextIndexer>,
     pub events: Arc<crate::integrations::events::EventQueue>,
@@ -185,6 +187,7 @@ pub struct Account {
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
     times: AccountTimers,
+    residence: registry::residence::Residence,
     /// The number of backups that read the account.
     backups: AtomicU64,
     backup_only: Mutex<Option<registry::backup_only::BackupOnly>>,
@@ -207,7 +210,7 @@ struct Queue {
     close: Option<oneshot::Sender<()>>,
     /// A request to pause for a handover. Signalled once the work in progress has finished.
     hold: Option<oneshot::Sender<()>>,
-    /// True if the last batch closed the account because it was idle.
+    /// True if the last batch closed the account because it was unused.
     was_idle: bool,
     /// True while the account is paused.
     held: bool,
@@ -258,6 +261,7 @@ impl Account {
             is_held: Default::default(),
             announcements: Default::default(),
             times: AccountTimers::default(),
+            residence: Default::default(),
             backups: AtomicU64::new(0),
             backup_only: Mutex::default(),
             troubles: Mutex::default(),
@@ -300,6 +304,7 @@ impl Account {
         *self.owner.lock() = None;
         *self.slot.lock() = None;
         *self.reader.lock() = None;
+        self.residence.clear();
     }
 
     /// The latest snapshot, or `None` if the account is closed.
@@ -332,9 +337,11 @@ impl Account {
     /// Opens the account if needed and returns its snapshot. The error is for the operator and says what to
     /// do.
     pub async fn ensure_open(&self) -> Result<Arc<Snapshot>, AccountError> {
+        self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
         if self.snapshot().is_some()
             && !self.is_backup_only()
             && self.is_at_home().await
+            && self.residence.is_awake()
             && let Some(snapshot) = self.servable_snapshot()
         {
             return Ok(snapshot);
@@ -452,7 +459,8 @@ impl Account {
     fn activate(&self, owner: Owner, epoch: Epoch, began: Instant) -> Box<Owner> {
         let shared = &self.shared;
         let now_us = time::unix_us();
-        self.times.opened(now_us, began.elapsed());
+        self.times.opened(now_us);
+        shared.metrics.accounts_opened.inc();
         self.troubles.lock().opened();
         self.forget_journal();
         self.epoch.store(epoch.get(), Ordering::Relaxed);

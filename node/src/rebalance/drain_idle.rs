@@ -1,12 +1,12 @@
 //! Bulk transfer of idle buckets from a node that is draining or far above its share. One Raft entry moves
 //! thousands of buckets.
 //!
-//! Most buckets have no open account. They have no work to finish, so they need no handover
+//! Most buckets have no account that is in use. They have no work to finish, so they need no handover
 //! ([`crate::rebalance::handover`]). They also bypass the balancer's rate limits, which exist to protect sessions.
 //! Buckets in use are handed over individually.
 //!
 //! Invariants:
-//! - A bucket is transferred only if none of its accounts is open or opening here. No account in it is opened
+//! - A bucket is transferred only if none of its accounts is in use or opening here. No account in it is opened
 //!   from before that check until the new owner is known.
 //! - If any node of the site is down or too old to support bulk transfers, buckets are moved individually.
 

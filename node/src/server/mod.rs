@@ -355,6 +355,7 @@ fn assemble(
         directory: Arc::clone(&directory),
         auth: Arc::clone(&auth),
         slots: FileLimit::current().account_slots(),
+        memory_bytes_max: config.limits.account_memory.0,
         virtuals: search_options::virtual_mailboxes(&config),
         indexer: search_options::indexer(&config, &keys, &storage).map_err(Misconfigured::of)?,
         events: Arc::clone(&events),

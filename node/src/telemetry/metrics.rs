@@ -73,6 +73,9 @@ pub struct Metrics {
     pub received_bytes: Family<ByProtocol, Counter>,
     pub sent_bytes: Family<ByProtocol, Counter>,
     pub accounts_owned: Gauge,
+    pub accounts_resting: Gauge,
+    pub accounts_memory_bytes: Gauge,
+    pub accounts_opened: Counter,
     pub fs_operations: Family<ByOperation, Counter>,
     pub fs_seconds: Family<ByOperation, Histogram>,
     pub heals: Family<ByKind, Counter>,
@@ -135,6 +138,9 @@ impl Default for Metrics {
             received_bytes: Family::default(),
             sent_bytes: Family::default(),
             accounts_owned: Gauge::default(),
+            accounts_resting: Gauge::default(),
+            accounts_memory_bytes: Gauge::default(),
+            accounts_opened: Counter::default(),
             fs_operations: Family::default(),
             fs_seconds: Family::new_with_constructor(latency),
             heals: Family::default(),
@@ -269,6 +275,21 @@ impl Metrics {
         registry.register("sessions_sent_bytes", "Bytes to clients", self.sent_bytes.clone());
 
         registry.register("accounts_owned", "Accounts open on this node", self.accounts_owned.clone());
+        registry.register(
+            "accounts_resting",
+            "Open accounts that are unused, and have finished their write-back",
+            self.accounts_resting.clone(),
+        );
+        registry.register(
+            "accounts_memory_bytes",
+            "Estimated memory of the open accounts, which limits.account_memory bounds",
+            self.accounts_memory_bytes.clone(),
+        );
+        registry.register(
+            "accounts_opened",
+            "Times that an account was read from disk",
+            self.accounts_opened.clone(),
+        );
         registry.register("accounts_takeovers", "Accounts opened under a new epoch", self.takeovers.clone());
         registry.register(
             "accounts_takeover_seconds",

@@ -31,10 +31,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::{
-    BodyLocation, Dot, EntryId, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, Stamp, VersionVector,
+    BodyLocation, Dot, EntryId, MailboxId, MailboxName, ModSeq, Op, Record, ReplicaId, SiteId, Stamp,
+    VersionVector,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use store::dovecot::MboxFile;
 use store::heal::Healed;
 
 use crate::api::high_water::HighWaterMarks;
@@ -43,6 +45,8 @@ use crate::owner::migrate::legacy_modseq::LegacyModSeqs;
 use crate::owner::ops::retained_messages::RemovalBurst;
 use crate::owner::ops::uid::Renumbered;
 use crate::owner::persist::commit::{CommitFailure, CommitLog};
+use crate::owner::persist::rest::RestState;
+use crate::owner::persist::scan_state::PendingTimes;
 use crate::owner::persist::writeback::Timers;
 use crate::owner::recovery::missing_bodies::VanishedFiles;
 use crate::owner::recovery::outside_stores::Postponed;
@@ -61,6 +65,7 @@ use crate::reader::source::BodySource;
 use crate::snapshot::{Snapshot, VisibleVersion};
 
 pub use crate::api::now::Now;
+pub use crate::owner::persist::rest::Rest;
 pub use crate::owner::setup::{Limits, Setup};
 
 /// Maximum entries in one operation. Larger requests are split.
@@ -76,6 +81,7 @@ pub struct Owner {
     batch: CommitBatch,
     snapshot: Arc<Snapshot>,
     timers: Timers,
+    rest: RestState,
     burst: RemovalBurst,
     /// The number of keywords last passed to the store.
     keywords_stored: usize,
@@ -133,6 +139,9 @@ struct RescanState {
     has_unreadable: bool,
     /// The error of a file that could not be adopted, because its key is missing.
     missing_key: Option<String>,
+    saved_times: Option<PendingTimes>,
+    /// The mbox files in the last listing.
+    mbox_files: BTreeMap<MailboxName, MboxFile>,
 }
 
 /// Damage and uncommitted work that the owner has to report or work around.
@@ -215,6 +224,7 @@ impl Owner {
             batch: CommitBatch::default(),
             snapshot,
             timers: Timers::default(),
+            rest: RestState::new(now),
             burst: RemovalBurst::default(),
             keywords_stored: 0,
             began: now,
@@ -224,6 +234,7 @@ impl Owner {
 
     /// Executes and commits requests in order. Returns one result for each.
     pub fn commit(&mut self, now: Now, batch: Vec<Request>) -> Vec<Result<AccountResponse, Refused>> {
+        self.wake(now);
         self.resume_postponed(now);
         self.prepare_for(now, &batch);
 

@@ -138,6 +138,10 @@ impl Owner {
             owner.report_damage(healed);
         }
 
+        if loss.is_none() {
+            owner.load_scan_state();
+        }
+
         let wanted = owner.existing_mailboxes().into_iter().map(|(id, _)| id).collect();
         owner.image.writeback.cancel_placements(&wanted);
         if left_renames || (owner.log.records_since_checkpoint() > 0 && !is_settled) {
@@ -203,7 +207,7 @@ impl Owner {
 
         self.image.writeback.reconcile_all = true;
         self.apply_writeback(now);
-        self.load_dir_times();
+        self.resume_directory_times();
         self.scan_recreated(now);
         self.check_healthy().map_err(refused)?;
         self.write_commit_marker(is_new || self.recovery.lost_state)?;

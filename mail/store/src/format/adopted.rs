@@ -25,8 +25,8 @@ use super::convert::{FormerStores, StoreType};
 use super::maildir::{self, Maildir};
 use super::{
     BodyStore, Examined, ExternalChanges, Flags, Format, FoundMailbox, JournalLossRecovery, LegacyLists,
-    LegacySource, LegacyStatus, MailboxDirectories, MailboxLists, NewBody, Observed, OwnFlagsCheck, Source,
-    examine, missing, stage_named,
+    LegacySource, LegacyStatus, MailboxDirectories, NewBody, Observed, OwnFlagsCheck, Source, examine,
+    missing, stage_named,
 };
 use crate::body::Body;
 use crate::dovecot::{
@@ -368,6 +368,10 @@ impl BodyStore for AdoptedStore {
         self.ours.sweep(before_unix_s, own, is_live)
     }
 
+    fn sweep_hold(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
+        self.ours.sweep_hold(before_unix_s, own, is_live)
+    }
+
     fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
         self.ours.in_hold(bases)
     }
@@ -423,10 +427,6 @@ impl ExternalChanges for AdoptedStore {
 
     fn set_keyword_order(&self, keywords: Vec<Keyword>) {
         self.ours.set_keyword_order(keywords);
-    }
-
-    fn write_lists(&self, mailbox: MailboxId, lists: &MailboxLists) -> Result<()> {
-        self.ours.write_lists(mailbox, lists)
     }
 
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {

@@ -63,6 +63,9 @@ pub trait BodyStore {
     /// `own` are kept, because only their owner knows whether they are live.
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64>;
 
+    /// Like [`sweep`](Self::sweep), but only for the hold. It looks into no mailbox.
+    fn sweep_hold(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64>;
+
     /// Reclaims the space of removed messages in shared files. `all` returns the bases of all live messages,
     /// and is called only if a purge is worthwhile. Messages removed after `before_unix_s` are kept.
     fn purge(&self, _before_unix_s: i64, _all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {

@@ -51,9 +51,6 @@ pub trait ExternalChanges {
     /// Reads a file that another program added, and returns its size, wire size, content id and date.
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined>;
 
-    /// Writes the metadata files that other programs read: `dovecot-uidlist` and `dovecot-keywords`.
-    fn write_lists(&self, mailbox: MailboxId, lists: &MailboxLists) -> Result<()>;
-
     /// Writes the subscription list.
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()>;
 

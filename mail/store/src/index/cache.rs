@@ -97,6 +97,11 @@ impl Cache {
         Self { fs, path, magic, inner: OnceLock::new(), is_corrupt: false.into(), is_logged: false.into() }
     }
 
+    /// A cache of the same file that has not opened it yet. It is to replace this one.
+    pub fn unopened(&self) -> Self {
+        Self::new(Arc::clone(&self.fs), self.path.clone(), self.magic[MAGIC_BYTES - 1])
+    }
+
     /// Looks up each entry. Adjacent values share a buffer of about [`AHEAD_BYTES`], so holding one keeps the
     /// whole buffer alive.
     pub fn get_all(&self, entries: impl IntoIterator<Item = EntryId>) -> Vec<Option<Bytes>> {

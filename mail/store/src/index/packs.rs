@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint;
-use super::spill::{HEAD_BYTES, Root, SpillFile};
+use super::spill::{HEAD_BYTES, SpillFile};
 
 const SUFFIX: &str = ".pages";
 /// Octets that are copied at a time.
@@ -71,7 +71,7 @@ impl Packs {
 
     /// Returns a checkpoint's page table, or `None` if it is missing or unreadable.
     pub fn table(&self, name: PackName) -> Option<Vec<u8>> {
-        self.file(name)?.root(Root::Table).filter(|table| !table.is_empty())
+        self.file(name)?.table().filter(|table| !table.is_empty())
     }
 
     /// Reads a range of spill file offsets from the pack that contains it, without verifying checksums.
@@ -122,6 +122,6 @@ fn fill(fs: &dyn Fs, path: &Path, octets: Range<u64>, pages: &SpillFile, table: 
         let cut = || Error::new("read", pages.file.path(), std::io::ErrorKind::UnexpectedEof.into());
         pack.append(&piece.ok_or_else(cut)?)?;
     }
-    pack.set_root(Root::Table, table)?;
+    pack.set_table(table)?;
     pack.file.sync()
 }

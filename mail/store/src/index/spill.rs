@@ -9,8 +9,8 @@
 //!   current readers continue in the old one.
 //! - The node's own file is never synced, so a crash may lose any part of it.
 //!
-//! Layout, little-endian: a magic with the version; for each [`Root`] an offset (8 bytes), length (4) and
-//! CRC32 (4); then the pages.
+//! Layout, little-endian: a magic with the version; the page table's offset (8 bytes), length (4) and CRC32 (4);
+//! 16 unused bytes; then the pages.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,21 +22,6 @@ use nfs_compat::{File, Fs, Result};
 const MAGIC: &[u8; 8] = b"RoostPg1";
 const ROOT_BYTES: usize = 8 + 4 + 4;
 pub(super) const HEAD_BYTES: usize = MAGIC.len() + 2 * ROOT_BYTES;
-
-/// An entry point that the file's header refers to directly.
-#[derive(Clone, Copy)]
-pub enum Root {
-    /// The page table.
-    Table,
-    /// The directory scan state that an owner saved when it closed the account.
-    DirectoryTimes,
-}
-
-impl Root {
-    fn offset(self) -> u64 {
-        (MAGIC.len() + self as usize * ROOT_BYTES) as u64
-    }
-}
 
 pub struct SpillFile {
     pub(super) file: Box<dyn File>,
@@ -103,19 +88,19 @@ impl SpillFile {
         self.octets(at.offset, at.length as usize).filter(|octets| matches_extent(octets, at))
     }
 
-    pub fn set_root(&self, root: Root, octets: &[u8]) -> Result<()> {
+    pub fn set_table(&self, octets: &[u8]) -> Result<()> {
         let Extent { offset, length, checksum } = self.append(octets)?;
         let mut head = Vec::with_capacity(ROOT_BYTES);
         head.put_u64_le(offset);
         head.put_u32_le(length);
         head.put_u32_le(checksum);
-        self.file.write_at(&head, root.offset())
+        self.file.write_at(&head, MAGIC.len() as u64)
     }
 
-    /// Reads a root, which is empty if it was never set. Returns `None` if the file is corrupt.
-    pub fn root(&self, root: Root) -> Option<Vec<u8>> {
+    /// Reads the page table, which is empty if it was never set. Returns `None` if the file is corrupt.
+    pub fn table(&self) -> Option<Vec<u8>> {
         let head = self.octets(0, HEAD_BYTES).filter(|head| head.starts_with(MAGIC))?;
-        let mut head = &head[root.offset() as usize..];
+        let mut head = &head[MAGIC.len()..];
         self.read(Extent {
             offset: head.get_u64_le(),
             length: head.get_u32_le(),

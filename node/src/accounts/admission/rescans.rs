@@ -14,7 +14,8 @@ use crate::time;
 impl Account {
     /// The reply to a rescan that can find nothing. Returns `None` if the owner has to see the request.
     pub(in crate::accounts) fn skip_rescan(&self, request: &Request) -> Option<AccountResponse> {
-        if !request.is_scan() || self.needs_rescans.load(Ordering::Acquire) || self.has_moved() {
+        let needs_owner = self.needs_rescans.load(Ordering::Acquire) || !self.residence.is_awake();
+        if !request.is_scan() || needs_owner || self.has_moved() {
             return None;
         }
 

@@ -33,7 +33,7 @@ const DISK_DIVISOR: u64 = 10;
 struct CacheFileUsage {
     path: PathBuf,
     bytes: u64,
-    /// When the account was last opened or the file was last written.
+    /// When the account was last opened or woken, or the file was last written.
     used: SystemTime,
 }
 
@@ -70,21 +70,23 @@ pub fn of_account(
     directory: &Path,
     account: AccountId,
 ) -> (Arc<FieldCache>, PagingOptions) {
-    let fields = directory.join(format!("{account}.cache"));
     let path = pages(directory, account);
-
-    // Mark the files as used. A failure only causes early eviction.
-    for path in [&fields, &path] {
-        let _ = fs.set_modified(path, now());
-    }
+    mark_used(&**fs, directory, account);
 
     let paging = PagingOptions { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };
-    (Arc::new(FieldCache::new(Arc::clone(cache_fs), fields)), paging)
+    (Arc::new(FieldCache::new(Arc::clone(cache_fs), fields(directory, account))), paging)
+}
+
+/// Keeps the account's files from being pruned. A failure only causes early eviction.
+pub fn mark_used(fs: &dyn Fs, directory: &Path, account: AccountId) {
+    for path in [fields(directory, account), pages(directory, account)] {
+        let _ = fs.set_modified(&path, now());
+    }
 }
 
 /// Removes a deleted account's cache files. A leftover file is never used again and expires after [`UNUSED_MAX`].
 pub fn remove(fs: &dyn Fs, directory: &Path, account: AccountId) {
-    for path in [directory.join(format!("{account}.cache")), pages(directory, account)] {
+    for path in [fields(directory, account), pages(directory, account)] {
         drop(fs.unlink(&path));
     }
 }
@@ -109,6 +111,10 @@ fn may_block(work: &mut dyn FnMut()) {
 /// Invalidates the account's page file. Most accounts have none.
 pub fn invalidate_pages(fs: &dyn Fs, directory: &Path, account: AccountId) {
     SpillFile::invalidate(fs, &pages(directory, account));
+}
+
+fn fields(directory: &Path, account: AccountId) -> PathBuf {
+    directory.join(format!("{account}.cache"))
 }
 
 fn pages(directory: &Path, account: AccountId) -> PathBuf {

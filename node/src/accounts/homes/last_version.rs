@@ -1,4 +1,4 @@
-//! Remembers, outside its home, which changes a replicated account had when it was closed.
+//! Remembers, outside its home, which changes a replicated account had when it was closed or came to rest.
 //!
 //! A witness shows that a home has lost changes, but not which. With this note, a peer's version vector shows whether
 //! that peer has them all.
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use account::Owner;
 use model::VersionVector;
-use nfs_compat::Fs;
+use nfs_compat::{Fs, replace_unsynced};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::Account;
@@ -69,11 +69,11 @@ fn read(fs: &dyn Fs, file: &Path) -> Option<VersionNote> {
 }
 
 fn replace(fs: &dyn Fs, file: &Path, bytes: &[u8]) -> nfs_compat::Result<()> {
-    // If either step matters and fails, so does the creation.
-    if fs.unlink(file).is_err()
-        && let Some(directory) = file.parent()
-    {
-        let _ = fs.create_dir(directory);
+    match replace_unsynced(fs, file, bytes) {
+        Err(error) if error.is_not_found() => {
+            fs.create_dir(file.parent().unwrap_or(file))?;
+            replace_unsynced(fs, file, bytes)
+        }
+        replaced => replaced,
     }
-    fs.create(file)?.write_at(bytes, 0)
 }

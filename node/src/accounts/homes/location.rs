@@ -6,7 +6,7 @@
 //! - An account that has had mail keeps its store. One that never had any is reinitialized when the location
 //!   names another store.
 
-use account::{Owner, Request, Scan, Setup};
+use account::{Owner, Request, Scan, Setup, Snapshot};
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
 use store::dovecot::{Location, ScriptPaths};
@@ -80,14 +80,7 @@ impl Account {
     /// Whether the account has never had mail and its location now names a different store. Otherwise warns
     /// if an empty account has an unconfigured store nearby.
     pub(in crate::accounts) fn should_switch_store(&self, home: &Home, owner: &mut Owner) -> bool {
-        let is_unused = |owner: &Owner| {
-            let snapshot = owner.snapshot();
-            let mut views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
-            snapshot.messages == 0
-                && snapshot.pending_uids == 0
-                && views.all(|view| view.uid_next == Uid::FIRST)
-        };
-        if home.configured_store().is_some() || !is_unused(owner) {
+        if home.configured_store().is_some() || !has_never_had_mail(&owner.snapshot()) {
             return false;
         }
 
@@ -100,7 +93,7 @@ impl Account {
                     .commit(now(), vec![Request::Scan(Scan::Messages { mailbox: None })])
                     .iter()
                     .all(Result::is_ok)
-                    && is_unused(owner)
+                    && has_never_had_mail(&owner.snapshot())
             }
             Ok(_) | Err(_) => {
                 self.warn_of_nearby_store();
@@ -191,4 +184,9 @@ impl Account {
         let _ = self.shared.fs.unlink(&self.version_file());
         Ok(())
     }
+}
+
+pub(in crate::accounts) fn has_never_had_mail(snapshot: &Snapshot) -> bool {
+    let mut views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+    snapshot.messages == 0 && snapshot.pending_uids == 0 && views.all(|view| view.uid_next == Uid::FIRST)
 }

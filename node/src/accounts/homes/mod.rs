@@ -7,7 +7,7 @@ pub mod files;
 pub mod journal_scan;
 mod last_version;
 mod linked_store;
-mod location;
+pub(super) mod location;
 pub mod notes;
 pub(crate) mod old_notes;
 mod placement;

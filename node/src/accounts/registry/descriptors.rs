@@ -1,10 +1,8 @@
 //! Keeps open accounts within their share of the limit on open files.
 //!
 //! An account with a slot keeps its journal segment open between batches. An account without one closes its
-//! files after each batch, which costs a new segment per commit. While slots are scarce, unused accounts
-//! release theirs, and those without sessions are closed.
-
-use std::sync::atomic::Ordering;
+//! files after each batch. While slots are scarce, unused accounts release theirs, and those without sessions rest
+//! early. A large account needs a descriptor even then, so it is closed instead.
 
 use account::Owner;
 
@@ -12,14 +10,15 @@ use crate::accounts::Account;
 use crate::time;
 
 /// An account is unused if it has committed nothing for this long.
-const UNUSED_US: u64 = 5_000_000;
+pub(super) const UNUSED_US: u64 = 5_000_000;
 
 impl Account {
     /// Acquires a slot for the owner at the end of a batch, or closes its files.
     pub(in crate::accounts) fn within_budget(&self, mut owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         let is_surplus = self.is_surplus(time::unix_us());
         let mut slot = self.slot.lock();
-        let wanted = owner.is_some() && !is_surplus;
+        let has_files = |owner: &Owner| !self.residence.is_resting() || owner.keeps_a_file_open();
+        let wanted = owner.as_deref().is_some_and(has_files) && !is_surplus;
         if !wanted {
             *slot = None;
         } else if slot.is_none() {
@@ -36,8 +35,7 @@ impl Account {
 
     /// Whether the account is unused while slots are short.
     pub(in crate::accounts) fn is_surplus(&self, now_us: u64) -> bool {
-        self.shared.slots.are_short()
-            && now_us.saturating_sub(self.times.used_us.load(Ordering::Relaxed)) >= UNUSED_US
+        self.shared.slots.are_short() && self.times.unused_for_us(now_us) >= UNUSED_US
     }
 
     pub(in crate::accounts) fn wastes_slot(&self, now_us: u64) -> bool {

@@ -4,6 +4,7 @@ pub(crate) mod backup_only;
 mod descriptors;
 mod dormant;
 mod move_out;
+pub(super) mod residence;
 pub mod takeovers;
 pub(super) mod timers;
 pub mod usage;
@@ -11,6 +12,7 @@ pub mod usage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use account::Limits;
 use futures::StreamExt as _;
@@ -28,6 +30,8 @@ use takeovers::TakeOver;
 
 /// Accounts that a stopping node closes at the same time.
 const CLOSING_MAX: usize = 64;
+/// How long a stopping node goes on writing the checkpoints of resting accounts.
+const RESTING_CLOSE_TIME: Duration = Duration::from_secs(1);
 
 /// All open accounts.
 pub struct Registry {
@@ -108,11 +112,12 @@ impl Registry {
         self.shared.takeovers.of(account)
     }
 
-    /// Buckets with an account that is open.
+    /// Buckets with an account that is open and does not rest.
     pub fn buckets(&self) -> BTreeSet<u16> {
         let accounts = self.open.lock();
-        let open = accounts.open.values().filter(|account| account.snapshot.borrow().is_some());
-        open.map(|account| account.id.bucket()).collect()
+        let is_awake =
+            |account: &&Arc<Account>| account.snapshot.borrow().is_some() && !account.residence.is_resting();
+        accounts.open.values().filter(is_awake).map(|account| account.id.bucket()).collect()
     }
 
     /// All registered accounts, including those that are currently closed.
@@ -125,41 +130,70 @@ impl Registry {
         self.open.lock().open.values().filter(|account| account.snapshot.borrow().is_some()).count()
     }
 
-    /// Schedules the background work that is due, which includes closing idle accounts.
+    /// Schedules the background work that is due, which includes resting and closing unused accounts.
     pub fn tick(&self) {
         if self.shared.monitor.is_suspended() {
             return;
         }
+
         let now_us = time::unix_us();
+        let mut memory_bytes = 0;
+        let mut resting = 0;
         for account in self.accounts() {
+            memory_bytes += account.residence.memory_bytes();
+            resting += i64::from(account.residence.is_resting());
             if account.is_due(now_us) {
                 account.schedule(|queue| queue.tick = true);
-            } else if account.is_dormant() {
+            } else if !account.residence.is_resting() && account.is_dormant() {
                 self.forget(account);
             }
+        }
+
+        self.shared.metrics.accounts_resting.set(resting);
+        self.shared.metrics.accounts_memory_bytes.set(memory_bytes.cast_signed());
+        if memory_bytes > self.shared.memory_bytes_max {
+            self.evict(memory_bytes - self.shared.memory_bytes_max, now_us);
         }
     }
 
     /// Closes all accounts and refuses new ones. Closing makes all changes durable and writes them back for
     /// other programs. Returns false without waiting if the volume is suspended.
+    ///
+    /// Resting accounts have done that already, and lack only a checkpoint. They get one for as long as
+    /// [`RESTING_CLOSE_TIME`] lasts, so their number does not delay the stop.
     pub async fn stop(&self) -> bool {
         self.stopping.store(true, Ordering::Release);
+        let mut accounts = self.accounts();
+        accounts.sort_by_cached_key(|account| account.residence.is_resting());
 
         // Close concurrently, so that the syncs overlap.
-        let close = futures::stream::iter(self.accounts()).for_each_concurrent(CLOSING_MAX, |account| async move {
-            let (sender, closed) = oneshot::channel();
-            account.schedule(|queue| {
-                queue.close = Some(sender);
-                queue.held = false;
-            });
-            if closed.await.is_err() {
-                tracing::warn!(user = %account.user, "account was not closed cleanly; its journal is complete");
+        let deadline = std::sync::OnceLock::new();
+        let close = futures::stream::iter(accounts).for_each_concurrent(CLOSING_MAX, |account| {
+            let is_late = account.residence.is_resting()
+                && time::now() >= *deadline.get_or_init(|| time::now() + RESTING_CLOSE_TIME);
+            async move {
+                if !(is_late && account.seal_if_resting()) {
+                    account.close_for_stop().await;
+                }
             }
         });
 
         tokio::select! {
             () = close => true,
             () = self.shared.monitor.wait_suspended() => false,
+        }
+    }
+}
+
+impl Account {
+    async fn close_for_stop(&self) {
+        let (sender, closed) = oneshot::channel();
+        self.schedule(|queue| {
+            queue.close = Some(sender);
+            queue.held = false;
+        });
+        if closed.await.is_err() {
+            tracing::warn!(user = %self.user, "account was not closed cleanly; its journal is complete");
         }
     }
 }

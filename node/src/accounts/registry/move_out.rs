@@ -84,18 +84,30 @@ impl Registry {
         self.open.lock().in_bucket(bucket).iter().any(|account| account.opening.time_left().is_some())
     }
 
-    /// Buckets with an account that is open, or about to be.
+    /// Buckets with an account that is in use, or about to be.
     pub fn used_buckets(&self) -> BTreeSet<u16> {
-        self.open.lock().open.keys().map(|id| id.bucket()).collect()
+        let accounts = self.open.lock();
+        let used = accounts.open.values().filter(|account| !rests_alone(account));
+        used.map(|account| account.id.bucket()).collect()
     }
 
-    /// Returns those of `buckets` that have no open or opening account, and blocks opening in them until
-    /// [`Self::unblock`].
+    /// Returns those of `buckets` that have no account in use, and blocks opening in them until [`Self::unblock`].
+    /// Their resting accounts are dropped.
     pub fn block_unused(&self, buckets: &BTreeSet<u16>) -> BTreeSet<u16> {
         let mut accounts = self.open.lock();
+        let resting = accounts.open.extract_if(.., |id, account| {
+            buckets.contains(&id.bucket()) && rests_alone(account) && account.seal_if_resting()
+        });
+        let resting: Vec<_> = resting.map(|(_, account)| account).collect();
+
         let used: BTreeSet<u16> = accounts.open.keys().map(|id| id.bucket()).collect();
         let unused: BTreeSet<u16> = buckets.difference(&used).copied().collect();
         accounts.moving.extend(&unused);
+        drop(accounts);
+
+        for account in resting {
+            account.mark_moved();
+        }
         unused
     }
 
@@ -136,4 +148,9 @@ impl Registry {
             });
         }
     }
+}
+
+/// Whether the account rests, and only the registry refers to it.
+fn rests_alone(account: &Arc<Account>) -> bool {
+    account.residence.is_resting() && Arc::strong_count(account) == 1
 }

@@ -7,7 +7,7 @@ use crate::fixtures::traced::{Traced, is_possible};
 
 const DELIVERIES: usize = 4;
 
-fn deliver(node: &Node, recipients: &[&str], lines: usize) {
+pub(super) fn deliver(node: &Node, recipients: &[&str], lines: usize) {
     let mut client = node.connect("lmtp");
     client.read_until("220 ");
     client.request("LHLO test", "250 ");

@@ -13,6 +13,7 @@ mod missing_home;
 mod objects;
 mod older_copy;
 mod on_nfs;
+mod resting;
 mod restore;
 mod retention;
 mod vanished_files;

@@ -15,7 +15,7 @@ use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::persist::commit::CommitFailure;
-use crate::owner::persist::writeback::hold_cutoff;
+use crate::owner::persist::sweep::{SweepExtent, hold_cutoff};
 
 /// The hold has a directory for each minute, and a sweep takes only those that have ended.
 const HOLD_SLOT_S: i64 = 60;
@@ -43,7 +43,7 @@ impl Owner {
         let before = if is_urgent { now.unix_s() } else { hold_cutoff(now) };
         let slots_before = if is_urgent { before + HOLD_SLOT_S } else { before };
         let swept = self
-            .unlink_unused(now, slots_before)
+            .unlink_unused(now, slots_before, SweepExtent::Everything)
             .map_err(|error| CommitFailure::not_stored(&error).refused())?;
         let freed = self.purge_store(now, before)?;
         let freed = Freed {

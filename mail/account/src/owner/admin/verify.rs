@@ -327,7 +327,7 @@ impl Owner {
         let damage = lists.damage.first().map(|damage| damage.what.as_str());
         let Some(wrong) = damage.or(is_gone.then_some("it is gone")) else { return Ok(()) };
 
-        self.image.writeback.lists.insert(view.id);
+        self.image.writeback.rewrite_list(view.id);
         self.write_lists()?;
         let file = self.maildir_of(view.id).join("dovecot-uidlist");
         self.report_damage(Healed::new(

@@ -83,18 +83,20 @@ impl Owner {
         Guids::save(&*self.setup.fs, &self.setup.home, all).map_err(|error| refused_by_disk(&error))
     }
 
-    /// The contents of a mailbox's `dovecot-uidlist`, including the legacy GUIDs and POP3 order. The
-    /// account's `guids` are read when the first message needs them.
+    /// The contents of a mailbox's `dovecot-uidlist`, from the UID `first` on, including the legacy GUIDs and
+    /// POP3 order. The account's `guids` are read when the first message needs them.
     pub(crate) fn build_uidlist(
         &self,
         view: &MailboxView,
+        first: Uid,
         guids: &mut Option<Guids>,
     ) -> nfs_compat::Result<MailboxLists> {
         let legacy = &self.snapshot.metadata.legacy;
         let orders = legacy.pop3_orders(view);
 
+        let (Ok(rank) | Err(rank)) = view.rank_of(first);
         let mut lines = Vec::new();
-        for message in view.iter().filter(|message| self.setup.format.is_listed(&message.base)) {
+        for message in view.iter_from(rank).filter(|message| self.setup.format.is_listed(&message.base)) {
             // If a line has no GUID, the base name is the GUID.
             let has_guid = message.entry.is_imported()
                 && message.message != imported_message(&message.base, message.content.id());

@@ -69,6 +69,7 @@ impl Owner {
         let held = self.retained_mailboxes(now);
         let over: Vec<_> = self.image.deleted.extract_if(.., |id, _| !held.contains(id)).collect();
         for (id, deleted_ms) in over {
+            self.timers.sweep.note_release(now);
             for (_, known, _) in self.image.state.hidden_in(id) {
                 self.release_body(id, &known.header().base, now);
                 self.image.removals.note_released(deleted_ms);

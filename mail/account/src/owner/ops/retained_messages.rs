@@ -134,6 +134,7 @@ impl Owner {
         let over: Vec<_> = over.map(|(entry, gone)| (*entry, *gone)).collect();
 
         for (entry, gone) in over {
+            self.timers.sweep.note_release(now);
             self.forget_expunged(entry);
             if gone.is_kept_back
                 && let Some(known) = self.image.state.entry(entry)

@@ -1,5 +1,5 @@
-//! The file that an owner writes beside the journal when it closes without a checkpoint. It records that the
-//! write-back since the last checkpoint is done.
+//! The file that an owner writes beside the journal when it closes or rests without a checkpoint. It records
+//! that the write-back since the last checkpoint is done.
 //!
 //! Without it, the next owner would repeat that work, and would mistake external changes for its own renames
 //! undone by a crash.
@@ -7,15 +7,15 @@
 //! Invariants:
 //! - The file applies up to the journal mark that it names, including the hash. Later records still need
 //!   write-back.
-//! - It is written after all renames are durable. If it is missing, corrupt or outdated, everything is
-//!   checked again.
+//! - It is written after all renames are durable. It is not synced itself: if it is missing, corrupt or
+//!   outdated, everything is checked again.
 
 use std::collections::BTreeMap;
 
 use bincode::Options;
 use journal::{Entry, Mark, verify_mark};
 use model::{Epoch, MailboxId};
-use nfs_compat::publish;
+use nfs_compat::replace_unsynced;
 use serde::{Deserialize, Serialize};
 
 use crate::api::now::Now;
@@ -104,14 +104,18 @@ impl Owner {
         let writeback = self.image.writeback.save();
         let recent = self.image.view_builder.recents();
         let clean_close = CleanClose { version: VERSION, mark: stored_mark(&mark), writeback, recent };
-        let written = options().serialize(&clean_close).map_err(|error| error.to_string()).and_then(|text| {
-            let bytes = [&hash_of(&text)[..], &text].concat();
-            let directory = self.setup.home.journal();
-            let directory = directory.parent().unwrap_or(&directory);
-            publish(&*self.setup.fs, directory, FILE, &bytes).map_err(|error| error.to_string())
-        });
-        if let Err(error) = written {
-            tracing::debug!(account = %self.setup.account, %error, "cannot record a clean close; the next owner will repeat the write-back");
+        let Ok(text) = options().serialize(&clean_close) else { return };
+        let hash = journal::content_hash(&text);
+        if self.rest.clean_close_hash == Some(hash) {
+            return;
+        }
+
+        let path = self.setup.home.journal().with_file_name(FILE);
+        match replace_unsynced(&*self.setup.fs, &path, &[&hash_of(&text)[..], &text].concat()) {
+            Ok(()) => self.rest.clean_close_hash = Some(hash),
+            Err(error) => {
+                tracing::debug!(account = %self.setup.account, %error, "cannot record a clean close; the next owner will repeat the write-back");
+            }
         }
     }
 }

@@ -26,7 +26,7 @@ const CHECKPOINT_RECORDS: u64 = 2000;
 const CHECKPOINT_BYTES: u64 = 1 << 20;
 /// Bounds the replay when an account is opened. At this point a checkpoint is written whatever it costs.
 const REPLAY_RECORDS_MAX: u64 = 20_000;
-const REPLAY_SEGMENTS_MAX: usize = 100;
+const REPLAY_SEGMENTS_MAX: usize = 8;
 /// A segment longer than this is rotated before the next batch.
 const SEGMENT_BYTES_HIGH: u64 = 16 << 20;
 /// Maximum names tried for a new segment. A name that is taken comes from an aborted start in this epoch.
@@ -188,9 +188,20 @@ impl CommitLog {
         ModSeq(self.high_water.modseq)
     }
 
-    /// Closes the open segment. The next commit begins a new one.
+    /// Closes the open segment's file. The next commit reopens it.
     pub(crate) fn close_segment(&mut self) {
-        self.writer = None;
+        if let Some(writer) = &mut self.writer {
+            writer.close_file();
+        }
+    }
+
+    /// Whether the last segment is missing, or ends before the commit point.
+    pub(crate) fn is_cut_short(&self) -> bool {
+        let Some(mark) = self.mark else { return false };
+        match self.fs.metadata(&self.journal.join(mark.name().to_string())) {
+            Ok(segment) => segment.length < u64::from(mark.length),
+            Err(error) => error.is_not_found(),
+        }
     }
 
     /// The commit point.
@@ -370,6 +381,7 @@ impl CommitLog {
 
     /// Returns the open segment, starting one if necessary.
     fn ensure_writer(&mut self) -> Result<&mut Writer, CommitFailure> {
+        self.writer.take_if(|writer| !writer.reopen());
         if self.writer.is_none() {
             let writer = self.create_segment().map_err(|error| match error {
                 WriteError::Fs(error) => CommitFailure::not_stored(&error),

@@ -5,5 +5,8 @@ pub(crate) mod clean_close;
 pub(crate) mod commit;
 mod copied_folders;
 pub(crate) mod rescan;
+pub(crate) mod rest;
+pub(crate) mod scan_state;
 pub(crate) mod stale_renames;
+pub(crate) mod sweep;
 pub(crate) mod writeback;

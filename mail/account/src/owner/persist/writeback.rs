@@ -1,4 +1,4 @@
-//! The owner's background work: write-back to the store, sweeps and checkpoints.
+//! The owner's background work: write-back to the store, and checkpoints.
 //!
 //! Invariants:
 //! - Only witnessed changes are written back (L-OB1), so this work runs between batches.
@@ -6,15 +6,14 @@
 //! - A checkpoint is written only when all bodies are placed, so an owner that starts from it need not look
 //!   for them.
 
-use std::cell::{Cell, LazyCell};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use model::{EntryId, MailboxId, MailboxName, Op, Uid};
+use store::dovecot::Guids;
 use store::format::Flags;
-use store::format::maildir::named_size;
 
 use crate::api::now::Now;
 use crate::api::{Refused, Reply};
@@ -22,22 +21,18 @@ use crate::owner::Owner;
 use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
 use crate::owner::persist::rescan::entry_in;
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
+use crate::owner::persist::sweep::SweepSchedule;
 use crate::owner::state::error::ImageError;
 use crate::owner::state::paging::CheckpointAuthor;
-use crate::owner::state::writeback_queue::{FlagState, PendingPlacement};
+use crate::owner::state::writeback_queue::{FlagState, ListEnd, PendingPlacement};
+use crate::snapshot::MailboxView;
 
 /// A record count that no account reaches. It forces an immediate checkpoint.
 pub(crate) const CHECKPOINT_AT_ONCE: u64 = 1 << 40;
-/// More records than this since the last checkpoint justify another before a handover.
-const HAND_OVER_RECORDS: u64 = 200;
 /// How long flags must be unchanged before the file is renamed. Clients change flags in bursts.
 const RENAME_DELAY_US: u64 = 2_000_000;
 const RENAMES_PER_TICK: usize = 500;
-/// Minimum time for which a body stays in the hold (L-UN). Bodies of deleted mailboxes stay longer
-/// ([`crate::owner::ops::deleted_mailboxes`]).
-const HOLD_US: u64 = 300_000_000;
-const SWEEP_EVERY_US: u64 = 600_000_000;
-const RETRY_US: u64 = 1_000_000;
+pub(crate) const RETRY_US: u64 = 1_000_000;
 /// After a checkpoint has failed, the next attempt is scheduled this much later.
 const CHECKPOINT_RETRY_US: u64 = 60_000_000;
 /// Maximum attempts to place a body that cannot be found.
@@ -46,7 +41,7 @@ const PLACE_ATTEMPTS_MAX: u8 = 5;
 /// Schedule and progress of the background work.
 #[derive(Default)]
 pub(crate) struct Timers {
-    swept_unix_us: Option<u64>,
+    pub(crate) sweep: SweepSchedule,
     retry_unix_us: Option<u64>,
     /// No tick is scheduled for a checkpoint before this time.
     checkpoint_unix_us: u64,
@@ -63,6 +58,7 @@ pub(crate) struct Timers {
 impl Owner {
     /// Runs the background work that is due.
     pub fn tick(&mut self, now: Now) {
+        self.wake(now);
         self.resume_postponed(now);
         if !self.is_healthy() || self.has_pending() {
             return;
@@ -111,9 +107,8 @@ impl Owner {
             self.log_failure("cannot write a checkpoint; changes are safe in the journal", &what);
         }
 
-        let since_sweep = self.timers.swept_unix_us.map(|swept| now.unix_us.saturating_sub(swept));
-        if self.is_healthy() && since_sweep.is_none_or(|since| since >= SWEEP_EVERY_US) {
-            self.sweep(now);
+        if self.is_healthy() {
+            self.sweep_if_due(now);
         }
         if self.is_healthy() {
             self.fetch_pages(now);
@@ -131,7 +126,6 @@ impl Owner {
         let name = writeback.oldest_rename().map(|changed| changed.saturating_add(RENAME_DELAY_US));
         let is_done = writeback.is_placed() && !self.scan.vanished.has_recreated();
         let retry = if is_done { None } else { Some(self.timers.retry_unix_us.unwrap_or(0)) };
-        let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
         // Keep ticking until the bodies that these messages wait for arrive or time out.
         let early = (!self.image.view_builder.pending.early.is_empty()).then_some(0);
         let wants_checkpoint = self.wants_checkpoint() && self.is_worth_a_checkpoint();
@@ -140,7 +134,8 @@ impl Owner {
             wants_checkpoint.then_some(self.timers.checkpoint_unix_us),
             name,
             retry,
-            Some(sweep),
+            Some(self.next_sweep()),
+            self.next_daily_checkpoint(),
             self.timers.number_unix_us,
             early,
             self.recovery.suspects.next_unix_us(),
@@ -156,49 +151,6 @@ impl Owner {
     /// The volume's stall count when this owner last confirmed that its journal is intact.
     pub fn stalls(&self) -> u64 {
         self.log.stalls()
-    }
-
-    /// Flushes all write-back before the owner is dropped. If this is skipped, the next owner does the work.
-    pub fn close(&mut self, now: Now) {
-        self.report_cache_damage();
-        self.repair_journal(now);
-        if self.is_healthy()
-            && !self.has_pending()
-            && let Err(refused) = self.write_back(now, self.is_worth_a_checkpoint())
-        {
-            self.log_failure("cannot finish the write-back; the next owner will complete it", &refused);
-        }
-
-        // An account that is only ever open briefly has no other chance to reclaim space.
-        if self.is_healthy() {
-            self.reclaim_space(now);
-            self.purge_cache(now, true);
-            self.save_dir_times();
-        }
-    }
-
-    /// Prepares the account so that another node can open it quickly. Deferred write-back is left to the next
-    /// owner.
-    pub fn hand_over(&mut self, now: Now) {
-        if !self.is_healthy() || self.has_pending() {
-            return;
-        }
-
-        if self.log.records_since_checkpoint() > HAND_OVER_RECORDS {
-            self.apply_writeback(now);
-            if !self.is_worth_a_checkpoint() {
-                self.write_clean_close(now);
-            } else if let Err(what) = self.checkpoint(now) {
-                self.log_failure(
-                    "cannot write a checkpoint before the handover; the next owner will replay the journal",
-                    &what,
-                );
-            }
-        }
-
-        if self.is_healthy() {
-            self.save_dir_times();
-        }
     }
 
     /// Does the renames and the checkpoint that closing would do. If they followed a backup, the next one would take
@@ -221,7 +173,7 @@ impl Owner {
         self.write_back(now, true)
     }
 
-    fn write_back(&mut self, now: Now, with_checkpoint: bool) -> Result<Reply, Refused> {
+    pub(crate) fn write_back(&mut self, now: Now, with_checkpoint: bool) -> Result<Reply, Refused> {
         // Earlier requests of this batch must be committed first.
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
@@ -249,7 +201,9 @@ impl Owner {
         self.repair_journal_and_checkpoint(now);
         self.rescan_all(now, true)?;
         let shown: Vec<_> = self.image.view_builder.views().map(|(id, _)| id).collect();
-        self.image.writeback.lists.extend(shown);
+        for id in shown {
+            self.image.writeback.rewrite_list(id);
+        }
         self.image.writeback.subscriptions = true;
         self.image.links.clear();
         self.flush(now)
@@ -379,6 +333,8 @@ impl Owner {
 
     fn retire_bodies(&mut self, now: Now) {
         for departed in self.image.writeback.take_retiring() {
+            self.timers.sweep.note_release(now);
+
             // A deleted mailbox's directory is retired as a whole.
             let is_listed = self.setup.format.is_listed(&departed.base);
             if is_listed && !self.mailbox_exists(departed.mailbox) {
@@ -435,9 +391,7 @@ impl Owner {
 
     /// Records that messages which clients saw before this owner started have already left `new`.
     pub(crate) fn skip_earlier_recent(&mut self) {
-        let shown = |(id, view): (MailboxId, &Arc<crate::snapshot::MailboxView>)| {
-            (id, view.recent.load(Ordering::Acquire))
-        };
+        let shown = |(id, view): (MailboxId, &Arc<MailboxView>)| (id, view.recent.load(Ordering::Acquire));
         self.timers.shown_to = self.image.view_builder.views().map(shown).collect();
     }
 
@@ -542,11 +496,9 @@ impl Owner {
         let mut guids = None;
         for id in stale {
             if self.mailbox_exists(id)
-                && self.setup.format.maildir().is_some()
                 && let Some(view) = self.image.view_builder.view(&self.image.state, id)
             {
-                let lists = self.build_uidlist(&view, &mut guids)?;
-                self.setup.format.write_lists(id, &lists)?;
+                self.write_uidlist(&view, &mut guids)?;
             }
             self.image.writeback.lists.remove(&id);
         }
@@ -559,78 +511,27 @@ impl Owner {
         Ok(())
     }
 
-    fn sweep(&mut self, now: Now) {
-        self.timers.swept_unix_us = Some(now.unix_us);
-        self.expire_retained(now);
-        if !self.is_pinned() {
-            self.sweep_store(now);
-            self.reclaim_space(now);
-        }
-        self.purge_cache(now, false);
-    }
+    /// Appends to a Maildir's UID list if it has only gained mail, and otherwise replaces it.
+    fn write_uidlist(&mut self, view: &MailboxView, guids: &mut Option<Guids>) -> nfs_compat::Result<()> {
+        let format = Arc::clone(&self.setup.format);
+        let Some(maildir) = format.maildir() else { return Ok(()) };
 
-    fn purge_cache(&self, now: Now, closing: bool) {
-        let is_live = |entry| self.image.state.place_of(entry).is_some();
-        if let Some(Err(error)) = self.setup.cache.as_ref().map(|cache| cache.purge(now, closing, &is_live)) {
-            tracing::warn!(account = %self.setup.account, %error, "cannot purge the field cache; unused fields stay in it");
+        let mut appended = None;
+        if let Some(end) = self.image.writeback.list_ends.remove(&view.id) {
+            let lines = self.build_uidlist(view, end.uid_next, guids)?.lines;
+            // The header keeps its old UIDNEXT, so readers must be able to infer the new one.
+            if lines.last().is_some_and(|line| line.uid == view.uid_next.get() - 1) {
+                appended = maildir.append_uidlist(view.id, end.length, &lines)?;
+            }
         }
-    }
 
-    fn sweep_store(&self, now: Now) {
-        if let Err(error) = self.unlink_unused(now, hold_cutoff(now)) {
-            tracing::warn!(account = %self.setup.account, %error, "cannot sweep old files; will retry");
-        }
-    }
-
-    /// Unlinks the unused files that left their mailboxes before a time. Returns the sizes that their names state.
-    pub(crate) fn unlink_unused(&self, now: Now, before_unix_s: i64) -> nfs_compat::Result<u64> {
-        let held = self.retained_messages(now);
-        let state = &self.image.state;
-        let foreign = LazyCell::new(|| {
-            let bases = state.placed_bases().chain(held.values().cloned());
-            bases.filter(|base| entry_in(base).is_none()).collect::<HashSet<_>>()
-        });
-        let is_live = |base: &str| match entry_in(base) {
-            Some(entry) => state.place_of(entry).is_some() || held.contains_key(&entry),
-            None => foreign.contains(base),
+        let length = match appended {
+            Some(length) => length,
+            None => maildir.write_uidlist(view.id, self.build_uidlist(view, Uid::FIRST, guids)?)?,
         };
-
-        let octets = Cell::new(0_u64);
-        let files = self.setup.format.sweep(before_unix_s, self.setup.fencing.epoch, &|base| {
-            let stays = is_live(base);
-            if !stays {
-                octets.set(octets.get().saturating_add(named_size(base).unwrap_or(0)));
-            }
-            stays
-        })?;
-        Ok(if files == 0 { 0 } else { octets.get() })
+        self.image.writeback.list_ends.insert(view.id, ListEnd { length, uid_next: view.uid_next });
+        Ok(())
     }
-
-    fn reclaim_space(&mut self, now: Now) {
-        let all = || self.needed_bases(now);
-        let format = &self.setup.format;
-        let before = hold_cutoff(now);
-
-        let report = |purged: nfs_compat::Result<u64>| match purged {
-            Ok(0) => {}
-            Ok(octets) => {
-                tracing::info!(account = %self.setup.account, octets, "reclaimed the space of removed messages")
-            }
-            Err(error) => {
-                tracing::warn!(account = %self.setup.account, %error, "cannot reclaim the space of removed messages; will retry");
-            }
-        };
-
-        if self.setup.limits.purge_adopted {
-            report(format.purge_legacy(before, &all));
-        }
-        report(format.purge(before, &all));
-    }
-}
-
-/// No reader still uses a body that was retired before this time, in UNIX seconds (L-UN).
-pub(crate) fn hold_cutoff(now: Now) -> i64 {
-    Now { unix_us: now.unix_us.saturating_sub(HOLD_US) }.unix_s()
 }
 
 /// Checkpoints.

@@ -92,6 +92,13 @@ pub(crate) struct FileInMailbox {
     pub(crate) base: Arc<str>,
 }
 
+/// Where a `dovecot-uidlist` ended when it was last written.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ListEnd {
+    pub(crate) length: u64,
+    pub(crate) uid_next: Uid,
+}
+
 pub(crate) struct WritebackQueue {
     /// The epoch under which flag changes are recorded.
     pub(crate) epoch: Epoch,
@@ -120,6 +127,8 @@ pub(crate) struct WritebackQueue {
     unwritten: BTreeSet<(u64, EntryId)>,
     /// Mailboxes whose `dovecot-uidlist` is out of date.
     pub(crate) lists: BTreeSet<MailboxId>,
+    /// The UID lists that lack at most new lines at their end.
+    pub(crate) list_ends: BTreeMap<MailboxId, ListEnd>,
     pub(crate) subscriptions: bool,
     /// Mailboxes with renames that are not yet durable.
     pub(crate) unsynced: BTreeSet<MailboxId>,
@@ -151,6 +160,7 @@ impl Default for WritebackQueue {
             behind: BTreeMap::new(),
             unwritten: BTreeSet::new(),
             lists: BTreeSet::new(),
+            list_ends: BTreeMap::new(),
             subscriptions: false,
             unsynced: BTreeSet::new(),
         }
@@ -171,6 +181,20 @@ impl WritebackQueue {
     pub(crate) fn reset_to(&mut self, saved: SavedWriteback) {
         let hidden = std::mem::take(&mut self.hidden);
         *self = Self { epoch: self.epoch, hidden, ..Self::load(saved) };
+    }
+
+    /// Queues a rewrite of the mailbox's UID list.
+    pub(crate) fn rewrite_list(&mut self, mailbox: MailboxId) {
+        self.lists.insert(mailbox);
+        self.list_ends.remove(&mailbox);
+    }
+
+    /// Queues a new line for the mailbox's UID list.
+    pub(crate) fn extend_list(&mut self, mailbox: MailboxId, uid: Uid) {
+        self.lists.insert(mailbox);
+        if self.list_ends.get(&mailbox).is_some_and(|end| uid < end.uid_next) {
+            self.list_ends.remove(&mailbox);
+        }
     }
 
     pub(crate) fn save(&self) -> SavedWriteback {

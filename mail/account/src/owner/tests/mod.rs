@@ -27,6 +27,7 @@ mod paging;
 mod power_cut;
 mod quota;
 mod recovery;
+mod resting;
 mod roaming;
 mod scripts_and_metadata;
 mod sieve_history;

@@ -46,6 +46,11 @@ impl FieldCache {
         Self { file: Cache::new(fs, path, record::VERSION), decisions: Mutex::default() }
     }
 
+    /// A cache of the same file that holds neither memory nor a descriptor. It is to replace this one.
+    pub(crate) fn unopened(&self) -> Self {
+        Self { file: self.file.unopened(), decisions: Mutex::default() }
+    }
+
     /// Returns each message's cached fields, even if they do not cover the wanted ones, and the fields worth
     /// caching for messages read now. Also updates the caching decisions.
     pub(crate) fn lookup(

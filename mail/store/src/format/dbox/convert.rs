@@ -36,7 +36,8 @@ impl Dbox {
 
     /// Deletes the files that no base in `needed` names, without waiting for readers.
     pub fn remove_unused_files(&self, needed: &[Arc<str>], now_unix_s: i64) -> Result<()> {
-        self.close_files();
+        self.close_read_files();
+        self.writer.lock().end_file();
         let numbers: HashSet<u32> = needed.iter().filter_map(|base| self.file_number(base)).collect();
         let own = self.writer.lock().epoch();
 

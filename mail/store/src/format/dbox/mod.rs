@@ -33,8 +33,7 @@ use super::hold::Hold;
 use super::maildir::{lists, unix_seconds, unix_time};
 use super::{
     BodyStore, Examined, ExternalChanges, Flags, Format, FoundMailbox, JournalLossRecovery, LegacyLists,
-    LegacySource, MailboxDirectories, MailboxLists, NewBody, Observed, OwnFlagsCheck, Source, examine,
-    missing,
+    LegacySource, MailboxDirectories, NewBody, Observed, OwnFlagsCheck, Source, examine, missing,
 };
 use crate::body::Body;
 use crate::bucket::Bucket;
@@ -462,12 +461,8 @@ impl BodyStore for Dbox {
     }
 
     fn close_files(&self) {
-        let last = self.last.lock().take();
-        drop(last);
-        let mut writer = self.writer.lock();
-        if let Some(number) = writer.current() {
-            writer.close(number);
-        }
+        self.close_read_files();
+        self.writer.lock().release_file();
     }
 
     fn base(&self, new: NewBody) -> Arc<str> {
@@ -561,7 +556,12 @@ impl BodyStore for Dbox {
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
         // The account is open, so the recovery results are no longer needed.
         self.rescan_state.lock().forget();
+        self.removed.lock().lower_threshold();
         self.adopted.sweep(before_unix_s, own, is_live)
+    }
+
+    fn sweep_hold(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
+        self.adopted.sweep_hold(before_unix_s, own, is_live)
     }
 
     fn purge(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
@@ -677,12 +677,6 @@ impl ExternalChanges for Dbox {
     }
 
     fn set_keyword_order(&self, _keywords: Vec<Keyword>) {}
-
-    /// Does nothing. Other programs need Dovecot indexes, which are written on export
-    /// ([`crate::dovecot::release`]).
-    fn write_lists(&self, _mailbox: MailboxId, _lists: &MailboxLists) -> Result<()> {
-        Ok(())
-    }
 
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
         self.fs.create_dir_all(&self.root)?;

@@ -62,6 +62,11 @@ impl<Name: Clone + Default> PurgeTracker<Name> {
         self.lately.push((now_unix_s, file, (extent.offset, extent.stored)));
     }
 
+    /// Lets the next removal cause a pass however small it is, as an owner's first one does.
+    pub(super) fn lower_threshold(&mut self) {
+        self.has_scanned = false;
+    }
+
     /// Makes a pass due. The caller guarantees that no earlier owner removed anything after `quiet_unix_s`.
     pub(super) fn force_pass(&mut self, quiet_unix_s: i64) {
         self.since_unix_s = self.since_unix_s.map(|since| since.min(quiet_unix_s));
@@ -139,10 +144,7 @@ impl Dbox {
         all: &dyn Fn() -> Vec<Arc<str>>,
     ) -> Result<Freed> {
         self.removed.lock().force_pass(quiet_unix_s);
-        let current = self.writer.lock().current();
-        if let Some(number) = current {
-            self.writer.lock().close(number);
-        }
+        self.writer.lock().end_file();
 
         let pass = self.run_purge_pass(before_unix_s, all)?;
         let waiting_octets = self.removed.lock().octets;
@@ -229,15 +231,18 @@ impl Dbox {
             match self.purge_file(tier, name, pass.kept.get(&number).cloned().unwrap_or_default()) {
                 Ok(FilePurgeOutcome::Unchanged) => {}
                 Ok(FilePurgeOutcome::Removed(octets)) => {
+                    self.writer.lock().close(number);
                     pass.removed += 1;
                     pass.freed += octets;
                 }
                 Ok(FilePurgeOutcome::Rewritten(octets)) => {
+                    self.writer.lock().close(number);
                     pass.rewritten += 1;
                     pass.freed += octets;
                 }
                 // Continue with the other files.
                 Err(error) => {
+                    self.writer.lock().close(number);
                     pass.is_done = false;
                     tracing::warn!(%error, "cannot purge a file; its removed messages still use space");
                     pass.failure = Some(error);

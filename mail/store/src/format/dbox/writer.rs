@@ -6,6 +6,7 @@
 //! - File numbers are timestamps, so a number is not reused after its file is purged.
 //! - A file is abandoned after a failed write or sync (L-FS2), or if another program has removed, truncated
 //!   or extended it.
+//! - A file whose descriptor was released is reopened for the next message, unless it was purged or moved.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -106,6 +107,8 @@ pub(super) struct Writer {
     temporary: u32,
     number: u32,
     open: Option<CurrentDboxFile>,
+    /// The length of file `number`, while its descriptor is released.
+    released_end: Option<u64>,
     unsynced: Vec<Arc<dyn File>>,
     /// True if the storage directory itself is known to be durable.
     has_directory: bool,
@@ -134,6 +137,7 @@ impl Writer {
             temporary: 0,
             number: 0,
             open: None,
+            released_end: None,
             unsynced: Vec::new(),
             has_directory: false,
             has_new_names: false,
@@ -144,7 +148,7 @@ impl Writer {
         self.epoch
     }
 
-    /// Returns the number of the file being written.
+    /// Returns the number of the file that is open for writing.
     pub(super) fn current(&self) -> Option<u32> {
         self.open.as_ref().map(|_| self.number)
     }
@@ -152,8 +156,29 @@ impl Writer {
     /// Stops appending to file `number`.
     pub(super) fn close(&mut self, number: u32) {
         if self.number == number {
-            self.open = None;
+            self.end_file();
         }
+    }
+
+    /// Makes the next message start a new file.
+    pub(super) fn end_file(&mut self) {
+        self.open = None;
+        self.released_end = None;
+    }
+
+    /// Closes the descriptor until the next message. A file with unsynced messages is not continued.
+    pub(super) fn release_file(&mut self) {
+        if let Some(open) = self.open.take()
+            && self.unsynced.is_empty()
+        {
+            self.released_end = Some(open.end);
+        }
+    }
+
+    /// Returns `None` if the file has no room for `length` more bytes, or cannot be opened.
+    fn reopen(&mut self, length: u64) -> Option<CurrentDboxFile> {
+        let end = self.released_end.take().filter(|end| end + length <= self.size_limit)?;
+        Some(CurrentDboxFile { file: self.fs.open_write(&self.path(self.number)).ok()?.into(), end })
     }
 
     /// Appends a message. Returns the file number and the offset of the body.
@@ -165,7 +190,7 @@ impl Writer {
         now_unix_s: u32,
     ) -> Result<(u32, u64)> {
         let length = HEADER_BYTES + size + metadata.len() as u64;
-        let CurrentDboxFile { file, end } = match self.open.take() {
+        let CurrentDboxFile { file, end } = match self.open.take().or_else(|| self.reopen(length)) {
             Some(open) if open.end + length <= self.size_limit && self.is_unchanged(&open) => open,
             Some(_) | None => self.begin(now_unix_s)?,
         };

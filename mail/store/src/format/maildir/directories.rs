@@ -26,10 +26,10 @@ type DirectoriesById = HashMap<MailboxId, (Option<MailboxName>, PathBuf)>;
 
 /// A mailbox listing, valid while the root's mtime is unchanged.
 pub(super) struct RootListing {
-    watch: MtimeWatch,
-    mailboxes: Arc<[FoundMailbox]>,
+    pub(super) watch: MtimeWatch,
+    pub(super) mailboxes: Arc<[FoundMailbox]>,
     /// Whether each directory has its mailbox's regular name, and none was moved aside.
-    is_regular: bool,
+    pub(super) is_regular: bool,
 }
 
 fn is_aside(entry: &DirEntry) -> bool {

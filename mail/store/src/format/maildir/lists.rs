@@ -2,17 +2,18 @@
 //!
 //! Invariants:
 //! - An invalid or torn line in the UID list is reported and skipped. The other lines are still used.
-//! - Files are replaced atomically.
+//! - Files are replaced atomically. Lines for new mail are appended instead, as Dovecot does, and are not synced.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName};
 use nfs_compat::{Fs, Result, publish};
 
-use super::super::{LegacyLists, MailboxLists};
+use super::super::{LegacyLists, MailboxLists, missing};
+use super::{Maildir, layout};
 use crate::heal::LegacyDamage;
 use crate::{courier, text};
 
@@ -184,15 +185,46 @@ fn parse_line(line: &str, version: u32) -> Option<UidlistLine> {
     Some(line)
 }
 
-pub(super) fn write_uidlist(fs: &dyn Fs, mailbox: &Path, lists: &MailboxLists) -> Result<()> {
-    let list = Uidlist {
-        uid_validity: Some(lists.uid_validity),
-        uid_next: Some(lists.uid_next),
-        guid: Some(*lists.guid.as_bytes()),
-        lines: lists.lines.clone(),
-        ..Uidlist::default()
-    };
-    publish::publish(fs, mailbox, UIDLIST, uidlist_text(&list).as_bytes())
+impl Maildir {
+    /// Replaces a mailbox's UID list, and returns its length.
+    pub fn write_uidlist(&self, id: MailboxId, lists: MailboxLists) -> Result<u64> {
+        let text = uidlist_text(&Uidlist {
+            uid_validity: Some(lists.uid_validity),
+            uid_next: Some(lists.uid_next),
+            guid: Some(*lists.guid.as_bytes()),
+            lines: lists.lines,
+            ..Uidlist::default()
+        });
+        publish::publish(&*self.fs, &self.own_directory(id)?, UIDLIST, text.as_bytes())?;
+        Ok(text.len() as u64)
+    }
+
+    /// Adds lines to a UID list of this length, and returns the new one. Returns `None` if the list is not as it
+    /// was left.
+    pub fn append_uidlist(&self, id: MailboxId, length: u64, lines: &[UidlistLine]) -> Result<Option<u64>> {
+        let path = self.own_directory(id)?.join(UIDLIST);
+        let Ok(file) = self.fs.open_write(&path) else { return Ok(None) };
+        let found = file.metadata()?;
+        // A copy of the home may share the file through a hard link.
+        if found.length != length || found.links != 1 {
+            return Ok(None);
+        }
+
+        let mut text = String::new();
+        push_lines(&mut text, lines);
+        file.write_at(text.as_bytes(), length)?;
+        Ok(Some(length + text.len() as u64))
+    }
+
+    fn own_directory(&self, id: MailboxId) -> Result<PathBuf> {
+        let directory = self.mailbox(id)?.lock().directory.clone();
+        // Another program or a stale owner may have put a different mailbox under this name.
+        if layout::read_id(&*self.fs, &directory)? != Some(id) {
+            *self.found.lock() = None;
+            return Err(missing("read mailbox id", &directory.join(layout::ID_FILE)));
+        }
+        Ok(directory)
+    }
 }
 
 /// Formats a UID list. The inverse of [`parse_uidlist`].
@@ -203,16 +235,20 @@ pub(crate) fn uidlist_text(list: &Uidlist) -> String {
     push_field(&mut text, 'G', list.guid.map(MailboxId::from_bytes));
     text.push('\n');
 
-    for line in &list.lines {
+    push_lines(&mut text, &list.lines);
+    text
+}
+
+fn push_lines(text: &mut String, lines: &[UidlistLine]) {
+    for line in lines {
         text.push_str(&line.uid.to_string());
-        push_field(&mut text, 'G', line.guid.as_ref());
-        push_field(&mut text, 'P', line.pop3_uidl.as_ref());
-        push_field(&mut text, 'O', line.pop3_order);
-        push_field(&mut text, 'S', line.size);
-        push_field(&mut text, 'W', line.wire_size);
+        push_field(text, 'G', line.guid.as_ref());
+        push_field(text, 'P', line.pop3_uidl.as_ref());
+        push_field(text, 'O', line.pop3_order);
+        push_field(text, 'S', line.size);
+        push_field(text, 'W', line.wire_size);
         text.push_str(&format!(" :{}\n", line.base));
     }
-    text
 }
 
 fn push_field(text: &mut String, key: char, value: Option<impl std::fmt::Display>) {

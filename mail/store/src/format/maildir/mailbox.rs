@@ -61,6 +61,12 @@ pub(super) struct MaildirEntry {
     pub(super) known: Option<Arc<str>>,
 }
 
+impl MaildirEntry {
+    pub(super) fn has_keywords(&self) -> bool {
+        filename::letters(&self.suffix).contains(char::is_lowercase)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Mailbox {
     pub(super) name: MailboxName,
@@ -136,6 +142,11 @@ impl MtimeWatch {
                 && has_passed(before.at, self.at, SAME_TICK)
         });
         Self { is_settled: self.is_settled || is_second, ..self }
+    }
+
+    /// True if Roost has changed nothing since the listing, and any change would show in the mtime.
+    pub(super) fn is_final(&self) -> bool {
+        self.is_settled && !self.changing && self.explained == Some(self.listed)
     }
 
     /// True if the directory is unchanged since it was listed.

@@ -22,8 +22,8 @@ use super::convert::StoreType;
 use super::hold::Hold;
 use super::{
     BodyStore, Examined, ExternalChanges, Flags, Format, FoundMailbox, JournalLossRecovery, LegacyLists,
-    LegacySource, LegacyStatus, MailboxDirectories, MailboxLists, NewBody, Observed, ObservedFile,
-    OwnFlagsCheck, Source, missing, stage_named,
+    LegacySource, LegacyStatus, MailboxDirectories, NewBody, Observed, ObservedFile, OwnFlagsCheck, Source,
+    missing, stage_named,
 };
 use crate::body::Body;
 use crate::dovecot::{self, LegacyAcl};
@@ -45,11 +45,12 @@ mod mailbox;
 mod name_lookup;
 mod placement;
 mod repair;
+mod saved_times;
 
 pub use filename::{arrival_order, base_epoch, named_size};
 pub use layout::path as directory_of;
 pub use lists::UidlistLine;
-pub use name_lookup::DirectoryTimes;
+pub use saved_times::{DirectoryTimes, RootTime};
 
 /// Attempts to find a file that is being renamed concurrently before it is considered missing. Dovecot uses
 /// the same limit.
@@ -398,9 +399,9 @@ impl BodyStore for Maildir {
     }
 
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
-        let may_go =
-            |base: &str| filename::read_own(base).is_none_or(|(_, epoch)| epoch <= own) && !is_live(base);
-        let mut removed = self.hold.sweep(before_unix_s, &may_go)?;
+        let mut removed = self.sweep_hold(before_unix_s, own, is_live)?;
+        // The root's mtime does not show that an id was overwritten.
+        *self.found.lock() = None;
 
         let foreign_before = unix_time(before_unix_s).checked_sub(FOREIGN_STAGE);
         for (_, directory) in layout::scan(&*self.fs, &self.root)? {
@@ -415,7 +416,7 @@ impl BodyStore for Maildir {
                 let path = stage.join(&entry.name);
                 let name = entry.name.to_string_lossy();
                 let stale = match filename::read_own(&name) {
-                    Some(_) => may_go(&name),
+                    Some(_) => may_go(&name, own, is_live),
                     None => match self.fs.metadata(&path) {
                         Ok(metadata) => foreign_before.is_some_and(|before| metadata.modified < before),
                         Err(_) => false,
@@ -427,6 +428,10 @@ impl BodyStore for Maildir {
             }
         }
         Ok(removed)
+    }
+
+    fn sweep_hold(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
+        self.hold.sweep(before_unix_s, &|base| may_go(base, own, is_live))
     }
 
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
@@ -569,16 +574,6 @@ impl ExternalChanges for Maildir {
         super::examine(&body, unix_seconds(modified))
     }
 
-    fn write_lists(&self, id: MailboxId, lists: &MailboxLists) -> Result<()> {
-        let mailbox = self.mailbox(id)?;
-        let directory = mailbox.lock().directory.clone();
-        // Another program or a stale owner may have put a different mailbox under this name.
-        if layout::read_id(&*self.fs, &directory)? != Some(id) {
-            return Err(missing("read mailbox id", &directory.join(layout::ID_FILE)));
-        }
-        lists::write_uidlist(&*self.fs, &directory, lists)
-    }
-
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
         lists::write_subscriptions(&*self.fs, &self.root, ".", names)
     }
@@ -676,6 +671,11 @@ impl Maildir {
             found => found,
         }
     }
+}
+
+/// Whether the owner of epoch `own` knows that the file is not needed.
+fn may_go(base: &str, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> bool {
+    filename::read_own(base).is_none_or(|(_, epoch)| epoch <= own) && !is_live(base)
 }
 
 pub(crate) fn unix_time(seconds: i64) -> SystemTime {

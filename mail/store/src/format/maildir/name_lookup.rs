@@ -15,8 +15,8 @@ use model::MailboxId;
 use nfs_compat::{Fs, Result};
 use serde::{Deserialize, Serialize};
 
-use super::mailbox::{Mailbox, MaildirEntry, MtimeWatch};
-use super::{Maildir, filename};
+use super::Maildir;
+use super::mailbox::{Mailbox, MaildirEntry};
 
 /// Maximum number of suffixes to try, in addition to those of new mail.
 const GUESSES_MAX: usize = 16;
@@ -36,9 +36,12 @@ pub(super) struct NameSummary {
     endings: Vec<(bool, String)>,
 }
 
-/// The directory mtimes and name summaries of large mailboxes, saved for the next owner.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct DirectoryTimes(Vec<(MailboxId, [MtimeWatch; 2], NameSummary)>);
+impl NameSummary {
+    /// A summary without guesses, so that the first lookup lists the mailbox.
+    pub(super) fn of_count(count: usize) -> Self {
+        Self { count, endings: Vec::new() }
+    }
+}
 
 impl Mailbox {
     /// Returns the candidate locations of a file that is not in `files`.
@@ -65,7 +68,7 @@ impl Mailbox {
         Ok(false)
     }
 
-    fn summarize_names(&self) -> NameSummary {
+    pub(super) fn summarize_names(&self) -> NameSummary {
         let mut counts = BTreeMap::<_, usize>::new();
         for place in self.files.values() {
             *counts.entry((place.fresh, &*place.suffix)).or_default() += 1;
@@ -102,50 +105,16 @@ impl Maildir {
             let is_needed = mailbox.keeps_names_until.is_some_and(|until| now < until);
             if !mailbox.files.is_empty() && mailbox.count() >= files_min && !is_needed {
                 mailbox.unlisted = Some(mailbox.summarize_names());
-                let has_keywords = |(_, place): &(_, MaildirEntry)| {
-                    filename::letters(&place.suffix).contains(char::is_lowercase)
-                };
                 mailbox.files = std::mem::take(&mut mailbox.files)
                     .into_iter()
-                    .filter(has_keywords)
+                    .filter(|(_, place)| place.has_keywords())
                     .take(WITH_KEYWORDS_MAX)
                     .collect();
             }
         }
     }
 
-    /// Exports the scan state of mailboxes with at least `files_min` files whose last listing the owner has
-    /// applied.
-    pub fn directory_times(
-        &self,
-        files_min: usize,
-        is_taken_in: &dyn Fn(MailboxId) -> bool,
-    ) -> DirectoryTimes {
-        let glance = |(id, mailbox): (MailboxId, Arc<parking_lot::Mutex<Mailbox>>)| {
-            let mailbox = mailbox.lock();
-            let watches = mailbox.scanned?;
-            if mailbox.count() < files_min || !is_taken_in(id) {
-                return None;
-            }
-            Some((id, watches, mailbox.summarize_names()))
-        };
-        DirectoryTimes(self.cached_mailboxes().into_iter().filter_map(glance).collect())
-    }
-
-    /// Restores the scan state saved by a previous owner with the same journal. Later changes show in the
-    /// directory mtimes.
-    pub fn resume(&self, DirectoryTimes(glances): DirectoryTimes) {
-        for (id, watches, unlisted) in glances {
-            let Some(mailbox) = self.mailboxes.lock().get(&id).cloned() else { continue };
-            let mut mailbox = mailbox.lock();
-            if mailbox.scanned.is_none() && mailbox.files.is_empty() {
-                mailbox.scanned = Some(watches);
-                mailbox.unlisted = Some(unlisted);
-            }
-        }
-    }
-
-    fn cached_mailboxes(&self) -> Vec<(MailboxId, Arc<parking_lot::Mutex<Mailbox>>)> {
+    pub(super) fn cached_mailboxes(&self) -> Vec<(MailboxId, Arc<parking_lot::Mutex<Mailbox>>)> {
         self.mailboxes.lock().iter().map(|(id, mailbox)| (*id, Arc::clone(mailbox))).collect()
     }
 }

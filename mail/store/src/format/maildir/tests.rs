@@ -7,6 +7,7 @@ use nfs_compat::sim::ServerQuirk;
 use nfs_compat::{DiskFs, SimFs};
 
 use super::*;
+use crate::format::MailboxLists;
 use crate::spool::Spool;
 
 const NOW_US: u64 = 1_795_319_790_000_000;
@@ -427,7 +428,7 @@ fn lists_round_trip() {
             },
         ],
     };
-    account.maildir.write_lists(id(1), &lists).unwrap();
+    account.maildir.write_uidlist(id(1), lists.clone()).unwrap();
     let read = account.maildir.legacy_lists(&MailboxName::inbox()).unwrap();
     assert_eq!((read.uid_validity, read.uid_next), (Some(1_795_319_792), Some(9)));
     let uids = vec![(3, "a,S=1".into(), None), (7, "b".into(), Some("0001".into()))];

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use model::spill::{Extent, PageRows, Spill};
 use nfs_compat::{Fs, Result, SimFs};
-use store::format::maildir::DirectoryTimes;
 use store::index::packs::Packs;
-use store::index::spill::{Root, SpillFile};
+use store::index::spill::SpillFile;
 
 use super::{PageTable, decode};
-use crate::owner::persist::clean_close::StoredMark;
+use crate::owner::persist::scan_state;
 use crate::owner::state::AccountImage;
 
 const PAGES: [&[u8]; 3] = [b"a page", b"", &[7; 300]];
@@ -30,10 +29,8 @@ fn as_file(data: &[u8]) -> Result<()> {
     let path = Path::new("/pages");
     fs.create(path)?.write_at(data, 0)?;
     let file = SpillFile::open(&fs, path)?;
-    for root in [Root::Table, Root::DirectoryTimes] {
-        if let Some(root) = file.root(root) {
-            as_root(&root);
-        }
+    if let Some(table) = file.table() {
+        as_root(&table);
     }
     Ok(())
 }
@@ -54,7 +51,7 @@ fn as_damage(data: &[u8]) -> Result<()> {
 }
 
 fn as_root(octets: &[u8]) {
-    drop(decode::<(StoredMark, DirectoryTimes)>(octets));
+    drop(scan_state::decode(octets));
     if let Some(PageTable { rest, state, views, lacking, .. }) = decode(octets) {
         let fs = SimFs::new(1);
         let directory = Path::new("/");

@@ -9,7 +9,6 @@
 //! - On a shared volume, the pages are also stored for the next owner ([`shared_packs`]).
 //! - If there is no space for the file, everything stays in memory and nothing else changes.
 
-mod dir_times;
 pub mod fuzz;
 mod read;
 mod shared_packs;
@@ -28,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use store::heal::{DamageKind, Healed};
 use store::index::checkpoint::{self, CheckpointRef};
 use store::index::packs::{self, Pack};
-use store::index::spill::{Root, SpillFile};
+use store::index::spill::SpillFile;
 
 use crate::api::fencing::Volume;
 use crate::api::now::Now;
@@ -137,7 +136,7 @@ impl PageTable {
     }
 
     fn write(&self, file: &SpillFile) -> Option<()> {
-        file.set_root(Root::Table, &options().serialize(self).ok()?).ok()
+        file.set_table(&options().serialize(self).ok()?).ok()
     }
 }
 
@@ -163,7 +162,7 @@ fn open_local(
     pin: &CheckpointPin,
 ) -> Result<Option<(SpillFile, PageTable)>, Healed> {
     let Ok(file) = SpillFile::open(&*paging.fs, &paging.path) else { return Ok(None) };
-    let table = file.root(Root::Table).ok_or_else(|| corruption_report(&paging.path))?;
+    let table = file.table().ok_or_else(|| corruption_report(&paging.path))?;
     Ok(decode::<PageTable>(&table)
         .filter(|table| table.matches_checkpoint(setup, pin))
         .map(|table| (file, table)))
@@ -330,7 +329,25 @@ impl Owner {
     /// When [`Self::evict_unused`] is next due.
     pub(crate) fn next_eviction(&self) -> Option<u64> {
         let idle = self.timers.let_go_unix_us.saturating_add(IDLE_US);
-        self.image.paging.as_ref().map(|paging| if paging.copy.has_unreported_damage() { 0 } else { idle })
+        if self.image.paging.as_ref()?.copy.has_unreported_damage() {
+            return Some(0);
+        }
+        (!self.rest.is_resting).then_some(idle)
+    }
+
+    /// Evicts all that has a copy, however recently it was used.
+    pub(crate) fn evict_all(&mut self) {
+        let Some(paging) = &self.image.paging else { return };
+        let Some(spilling) = &self.setup.paging else { return };
+
+        // The first sweep only marks a page as unused.
+        for pages in self.image.pageable().chain(self.image.pageable()) {
+            pages.sweep(&mut EvictionSweep::default());
+        }
+        if let Some(maildir) = self.setup.format.maildir() {
+            maildir.evict_names(spilling.messages_min, u64::MAX);
+        }
+        paging.copy.origin.release();
     }
 
     /// Evicts data unused since the last run, and replaces a corrupt page file.

@@ -10,7 +10,7 @@ use bincode::Options;
 use journal::CheckpointPin;
 use serde::{Deserialize, Serialize};
 use store::index::packs::{Pack, Packs};
-use store::index::spill::{Root, SpillFile};
+use store::index::spill::SpillFile;
 
 use super::{IDLE_US, PageTable, PagingOptions, PagingState, decode, pack_name};
 use crate::api::now::Now;
@@ -108,7 +108,7 @@ impl Owner {
 
         // Record for the next owner on this node that all pages are local.
         if copy.unfetched().is_empty()
-            && let Some(table) = copy.file.root(Root::Table).and_then(|table| decode::<PageTable>(&table))
+            && let Some(table) = copy.file.table().and_then(|table| decode::<PageTable>(&table))
         {
             PageTable { lacking: Vec::new(), ..table }.write(&copy.file);
         }

@@ -364,7 +364,7 @@ impl ViewBuilder {
         view.vanished.forgotten_to = modseq;
         view.highest_modseq = modseq;
         self.add_draft(Draft::of(view));
-        writeback.lists.insert(id);
+        writeback.rewrite_list(id);
 
         // Changing views revives no message. One that an earlier record revived may still lack its body.
         let returned_earlier = std::mem::take(&mut self.pending.returned);
@@ -417,7 +417,12 @@ impl ViewBuilder {
         let is_listed_alike =
             |(old, new): (&MessageView, &MessageView)| old.base == new.base && old.uidl == new.uidl;
         if before != after || !old.as_ref().zip(new.as_ref()).is_some_and(is_listed_alike) {
-            writeback.lists.extend([before, after].into_iter().flatten().map(|(mailbox, _)| mailbox));
+            if let Some((mailbox, _)) = before {
+                writeback.rewrite_list(mailbox);
+            }
+            if let Some((mailbox, uid)) = after {
+                writeback.extend_list(mailbox, uid);
+            }
         }
         writeback.entry_changed(state, entry, before.map(|(mailbox, _)| mailbox).zip(old.as_ref()), after);
 

@@ -211,7 +211,9 @@ fn external_maildir_changes_are_detected_while_file_names_are_paged_out() {
 #[test]
 fn an_external_keyword_removal_is_detected_after_file_names_were_evicted() {
     let (mut world, disk, _) = large(StoreKind::Maildir);
+    // Without these files, the owner lists the mailbox.
     disk.unlink(&world.paging.path).unwrap();
+    world.fs.unlink(Path::new("/mail/ada/.roost/scanned")).unwrap();
     let (mut owner, cur) = (world.open(), Path::new("/mail/ada/Maildir/cur"));
     rescan(&mut world, &mut owner);
     stay_idle(&mut world, &mut owner);

@@ -257,3 +257,31 @@ fn a_fault_at_any_step_of_reading_an_mbox_neither_loses_nor_repeats_mail() {
         world.open().close(world.now);
     }
 }
+
+#[test]
+fn the_scan_of_an_unchanged_mbox_lists_no_other_files() {
+    let entry = |text| format!("From a Mon Jan  1 00:00:00 2024\n{}\n", wire(text));
+    let root = Path::new("/mail/ada/mail");
+    let mut world = World::new(Volume::Private);
+    world.storage.mbox =
+        Some(store::dovecot::MboxStore { root: root.into(), inbox: None, local_to_unix: |time| time });
+    world.fs.create_dir_all(root).unwrap();
+    nfs_compat::publish(&*world.fs, root, "Work", entry("one").as_bytes()).unwrap();
+    let mut owner = world.open();
+    let scan = || crate::Scan::Messages { mailbox: Some(id_of(&owner, "Work")) };
+    let [unchanged, changed] = [scan(), scan()];
+
+    let listings = Arc::new(Mutex::new(0));
+    let counted = Arc::clone(&listings);
+    world.sim.fail_when(nfs_compat::ErrorKind::Failed, move |call| {
+        *counted.lock() +=
+            u32::from(call.operation == nfs_compat::sim::Operation::ReadDir && call.path == root);
+        false
+    });
+    world.run(&mut owner, unchanged);
+    assert_eq!(*listings.lock(), 0);
+
+    nfs_compat::publish(&*world.fs, root, "Work", (entry("one") + &entry("two")).as_bytes()).unwrap();
+    world.run(&mut owner, changed);
+    assert_eq!(picture(&owner).texts("Work"), [(1, "one"), (2, "two")]);
+}

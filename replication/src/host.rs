@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use auth::{Authenticator, UserName, UserRecord};
 use catalog::{AccountRecord, Catalog, Entry, Generation};
 use model::ownership::OwnerNode;
-use model::{AccountId, Epoch, SiteId};
+use model::{AccountId, Epoch, SiteId, VersionVector};
 use rpc::replication::Receipt;
 use store::volume_io::VolumeIo;
 use tokio::sync::watch;
@@ -38,6 +38,9 @@ pub trait Host: SiteOwnership + SiteCatalog {
 
     /// Opens a user's account. A new account gets no mailboxes, because the peer may already have them.
     async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, HostError>;
+
+    /// The committed version of each account, where that is known without opening it and no body is pending.
+    async fn closed_versions(&self, entries: &[Entry]) -> Result<Vec<Option<ClosedVersion>>, HostError>;
 
     /// Whether every node of this site has sent all its accounts to `site`.
     async fn has_sent_all(self: Arc<Self>, site: &str) -> bool;
@@ -113,6 +116,13 @@ impl GenerationId {
     pub(crate) fn from_bytes(id: [u8; 16]) -> Self {
         Self { account: AccountId::from_bytes(id), generation: 0 }
     }
+}
+
+/// The changes that an account has at the end of its journal.
+#[derive(Clone, Debug)]
+pub struct ClosedVersion {
+    pub lsn: u64,
+    pub seen: VersionVector,
 }
 
 /// This site's copy of an account.

@@ -22,6 +22,7 @@ pub mod replicator;
 pub mod send;
 pub mod standby;
 pub mod status;
+mod survey;
 mod time;
 pub mod wire;
 

@@ -48,6 +48,7 @@ use crate::send::scheduler::SendScheduler;
 use crate::send::semi_sync::PeerAcks;
 use crate::send::stream::ReplicationStream;
 use crate::status::by_level;
+use crate::survey::SurveyReports;
 use crate::{AUDIT, PartialBodies, SkewEstimator};
 
 /// After this long without a heartbeat, a peer is no longer relied on to assign UIDs (R-U3).
@@ -101,6 +102,7 @@ pub struct Replicator {
     pub(crate) wake_catch_up: Notify,
     /// See [`crate::refill`].
     pub(crate) is_refilling: AtomicBool,
+    pub(crate) surveys: SurveyReports,
 }
 
 /// The connections and replication state for one peer site.
@@ -209,7 +211,7 @@ impl Replicator {
                 streams: Mutex::default(),
                 guards: GuardedAccounts::new(peer_metrics.guarded.clone()),
                 peer_metrics,
-                scrub: ScrubSchedule::default(),
+                scrub: ScrubSchedule::new(crate::time::unix_us() / 1000),
                 acked: AckedPositions::default(),
                 restart_check: Mutex::default(),
                 skew: Mutex::default(),
@@ -240,6 +242,7 @@ impl Replicator {
             has_come: AtomicBool::new(false),
             wake_catch_up: Notify::new(),
             is_refilling: AtomicBool::new(false),
+            surveys: SurveyReports::default(),
         });
         replicator.set_bandwidth(&config.replication.site.0);
         Ok(replicator)

@@ -27,6 +27,8 @@ use wire::{RefusalCode, account_change, parcel, receipt, replication_client, rep
 pub const VERSION: u32 = 1;
 /// The maximum size of one piece of a message body or account state.
 pub const PIECE_BYTES_MAX: usize = 64 * 1024;
+/// The most accounts in one [`survey`].
+pub const SURVEY_ACCOUNTS_MAX: usize = 512;
 /// The limit on any gRPC message. It fits a journal record, or a receipt with its list of pending bodies.
 const FRAME_BYTES_MAX: usize = 17 << 20;
 /// Frames buffered for a slow stream.
@@ -208,6 +210,13 @@ pub struct BatchAck {
     pub digest: Bytes,
 }
 
+/// One generation of an account, in a [`survey`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SurveyedAccount {
+    pub account: [u8; 16],
+    pub deleted_us: u64,
+}
+
 /// The peer site is unreachable, refused the call, or violated the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -275,6 +284,17 @@ pub async fn has_sent_all(channel: Channel) -> Result<bool, SiteCallError> {
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
         reply => Ok(reply?.into_inner().complete),
     }
+}
+
+/// Reads a site's encoded version vector of each account. It is empty if the account would have to be opened.
+pub async fn survey(channel: Channel, accounts: &[SurveyedAccount]) -> Result<Vec<Bytes>, SiteCallError> {
+    let accounts = accounts.iter().map(|asked| wire::SurveyedAccount {
+        account: Bytes::copy_from_slice(&asked.account),
+        deleted_us: asked.deleted_us,
+    });
+    let mut client =
+        replication_client::ReplicationClient::new(channel).max_decoding_message_size(FRAME_BYTES_MAX);
+    Ok(client.survey(wire::SurveyQuery { accounts: accounts.collect() }).await?.into_inner().seen)
 }
 
 /// The sending end of one account's replication stream. Dropping it closes the stream.
@@ -350,6 +370,13 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Whether every node of this site has sent all its accounts to the caller's site.
     fn has_sent_all(&self, to: PeerIdentity) -> impl Future<Output = bool> + Send;
+
+    /// See [`survey`].
+    fn survey(
+        &self,
+        from: PeerIdentity,
+        accounts: Vec<SurveyedAccount>,
+    ) -> impl Future<Output = Result<Vec<Bytes>, String>> + Send;
 
     /// Receives one account's changes until either side closes the stream.
     fn receive(
@@ -463,6 +490,29 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
     ) -> Result<Response<wire::RefillState>, Status> {
         let complete = self.handler.has_sent_all(self.caller(&request)?).await;
         Ok(Response::new(wire::RefillState { complete }))
+    }
+
+    async fn survey(
+        &self,
+        request: Request<wire::SurveyQuery>,
+    ) -> Result<Response<wire::SurveyReply>, Status> {
+        let from = self.caller(&request)?;
+        let asked = request.into_inner().accounts;
+        if asked.len() > SURVEY_ACCOUNTS_MAX {
+            return Err(Status::invalid_argument("the survey has too many accounts"));
+        }
+
+        let accounts = asked.iter().map(|asked| {
+            Some(SurveyedAccount {
+                account: asked.account[..].try_into().ok()?,
+                deleted_us: asked.deleted_us,
+            })
+        });
+        let accounts: Option<Vec<_>> = accounts.collect();
+        let accounts = accounts.ok_or_else(|| Status::invalid_argument("an account id is malformed"))?;
+
+        let seen = self.handler.survey(from, accounts).await.map_err(Status::failed_precondition)?;
+        Ok(Response::new(wire::SurveyReply { seen }))
     }
 
     async fn ship(

@@ -226,11 +226,13 @@ struct Queue {
 impl Account {
     /// Creates the entry for an account that is not open yet.
     fn closed(registry: &Registry, key: &UserName, user: &str, location: AccountLocation) -> Arc<Self> {
-        let rollback_check = rollback_check::RollbackCheck::new(&registry.shared, user, &location);
+        let generation = registry.shared.directory.catalog.read().entry(key).applied;
+        let id = replication::host::GenerationId { account: model::user::account_id(key), generation };
+        let rollback_check = rollback_check::RollbackCheck::new(&registry.shared, id, user, &location);
         Arc::new_cyclic(|this| Self {
-            id: model::user::account_id(key),
+            id: id.account,
             key: key.clone(),
-            generation: AtomicU64::new(registry.shared.directory.catalog.read().entry(key).applied),
+            generation: AtomicU64::new(generation),
             user: user.to_owned(),
             location,
             has_default_home: AtomicBool::new(false),

@@ -165,19 +165,20 @@ pub async fn witness(
     }))
 }
 
-/// The highest mod-sequence in this node's copy of the account's witness, or 0 if it has none. More recently
-/// changed accounts have higher values. Does not block or contact other nodes.
-pub fn last_change(locking: &Locking, account: AccountId) -> u64 {
+/// This node's copy of the account's witness, which may be stale. Does not block or contact other nodes.
+pub fn known(locking: &Locking, account: AccountId) -> Option<Witnessed> {
     let (bucket, subkey) = key(account);
-    let known = locking.known_witness(bucket, &subkey).and_then(|known| decode(known.value.as_bytes()));
-    known.map_or(0, |witnessed| witnessed.high_water.modseq)
+    decode(locking.known_witness(bucket, &subkey)?.value.as_bytes())
 }
 
-/// The last journal LSN in this node's copy of the account's witness, or 0 if it has none. Does not block.
+/// The highest mod-sequence in the [`known`] witness, or 0. More recently changed accounts have higher values.
+pub fn last_change(locking: &Locking, account: AccountId) -> u64 {
+    known(locking, account).map_or(0, |witnessed| witnessed.high_water.modseq)
+}
+
+/// The last journal LSN in the [`known`] witness, or 0.
 pub fn last_record(locking: &Locking, account: AccountId) -> u64 {
-    let (bucket, subkey) = key(account);
-    let known = locking.known_witness(bucket, &subkey).and_then(|known| decode(known.value.as_bytes()));
-    known.map_or(0, |witnessed| witnessed.lsn)
+    known(locking, account).map_or(0, |witnessed| witnessed.lsn)
 }
 
 /// Bucket and subkey of an account.

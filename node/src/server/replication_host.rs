@@ -6,10 +6,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use auth::{Authenticator, UserName, UserRecord};
 use catalog::{AccountRecord, Catalog, Entry};
+use futures::future::try_join_all;
 use locking::LeaseState;
+use locking::server::Voter;
 use model::ownership::OwnerNode;
 use model::{AccountId, Epoch};
-use replication::host::{Host, HostError, Replica, SiteCatalog, SiteOwnership};
+use replication::host::{ClosedVersion, Host, HostError, Replica, SiteCatalog, SiteOwnership};
 use replication::standby::Standby;
 use rpc::replication::Receipt;
 use store::volume_io::VolumeIo;
@@ -22,6 +24,9 @@ use crate::admin::health::CheckSite;
 use crate::admin::{AdminContext, SiteOperation as _};
 use crate::cluster::router::AccountRoute;
 use crate::time;
+
+/// A survey is spread over several threads, because each waits for the file server most of the time.
+const VERSIONS_PER_THREAD: usize = 64;
 
 #[async_trait]
 impl Host for NodeContext {
@@ -50,6 +55,24 @@ impl Host for NodeContext {
 
     async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, HostError> {
         Ok(self.services.open_replica(user).await?)
+    }
+
+    async fn closed_versions(&self, entries: &[Entry]) -> Result<Vec<Option<ClosedVersion>>, HostError> {
+        // This node's copy of the witnesses then has all that the other nodes have acknowledged.
+        try_join_all(self.locking.voters().into_iter().map(Voter::read_barrier)).await?;
+
+        let read_part = |part: &[Entry]| {
+            let directory = Arc::clone(&self.services.directory);
+            let locking = self.locking.clone();
+            let part = part.to_vec();
+            self.services.threads.run_for_site(move || {
+                let version = |entry: &Entry| {
+                    directory.closed_version(entry, &witness::known(&locking, entry.record.id())?)
+                };
+                part.iter().map(version).collect::<Vec<_>>()
+            })
+        };
+        Ok(try_join_all(entries.chunks(VERSIONS_PER_THREAD).map(read_part)).await?.concat())
     }
 
     async fn has_sent_all(self: Arc<Self>, site: &str) -> bool {

@@ -17,11 +17,12 @@ const HOURS: u64 = 24;
 const ATTEMPTS: u8 = 5;
 
 /// The scrub schedule for one peer site.
-#[derive(Default)]
 pub(crate) struct ScrubSchedule(Mutex<ScrubState>);
 
 #[derive(Default)]
 struct ScrubState {
+    /// The hour in which the node started.
+    first_hour: u64,
     hour: u64,
     done: HashSet<AccountId>,
     /// Accounts that are due regardless of the hour, with their remaining attempts.
@@ -29,6 +30,10 @@ struct ScrubState {
 }
 
 impl ScrubSchedule {
+    pub(crate) fn new(unix_ms: u64) -> Self {
+        Self(Mutex::new(ScrubState { first_hour: unix_ms / HOUR_MS, ..ScrubState::default() }))
+    }
+
     /// Whether the account is to be compared now. If so, this uses up one attempt.
     pub(crate) fn begin_attempt(&self, account: AccountId, unix_ms: u64) -> bool {
         let hour = unix_ms / HOUR_MS;
@@ -53,11 +58,11 @@ impl ScrubSchedule {
         self.0.lock().wanted.remove(&account);
     }
 
-    /// Whether the account is due. Does not use up an attempt.
+    /// Whether the account is to be opened for a comparison. A restart does not begin its hour's work again.
     pub(crate) fn is_due(&self, account: AccountId, unix_ms: u64) -> bool {
         let hour = unix_ms / HOUR_MS;
         let checked = self.0.lock();
-        let is_done = checked.hour == hour && checked.done.contains(&account);
+        let is_done = hour == checked.first_hour || checked.hour == hour && checked.done.contains(&account);
         checked.wanted.contains_key(&account) || (is_its_hour(account, hour) && !is_done)
     }
 
@@ -77,7 +82,7 @@ mod tests {
 
     #[test]
     fn each_account_is_compared_daily_and_on_request() {
-        let checks = ScrubSchedule::default();
+        let checks = ScrubSchedule::new(0);
         let [one, other] = [1, 2].map(|byte| AccountId::from_bytes([byte; 16]));
         let looks = |account| {
             let minutes = (0..3 * 24 * 60).filter(|minute| checks.begin_attempt(account, minute * 60_000));
@@ -95,8 +100,18 @@ mod tests {
     }
 
     #[test]
+    fn no_account_is_opened_in_the_hour_of_the_start() {
+        let account = AccountId::from_bytes([1; 16]);
+        let its_ms = (0..HOURS).find(|hour| is_its_hour(account, *hour)).unwrap() * HOUR_MS;
+        let checks = ScrubSchedule::new(its_ms);
+
+        assert!(!checks.is_due(account, its_ms + 1));
+        assert!(checks.is_due(account, its_ms + HOURS * HOUR_MS));
+    }
+
+    #[test]
     fn an_interrupted_comparison_is_repeated_a_few_times() {
-        let (checks, account) = (ScrubSchedule::default(), AccountId::from_bytes([1; 16]));
+        let (checks, account) = (ScrubSchedule::new(0), AccountId::from_bytes([1; 16]));
         let attempts = |hour| (0..100).filter(|_| checks.begin_attempt(account, hour * HOUR_MS)).count();
         assert_eq!((0..HOURS).map(attempts).sum::<usize>(), usize::from(ATTEMPTS));
         checks.request(account);

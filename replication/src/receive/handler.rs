@@ -7,7 +7,7 @@ use bytes::Bytes;
 use catalog::coding;
 use rpc::PeerIdentity;
 use rpc::replication::{
-    AccountChange, CatalogPage, Handler, InboundCall, Receipt, SiteHeartbeat, StreamOpening,
+    AccountChange, CatalogPage, Handler, InboundCall, Receipt, SiteHeartbeat, StreamOpening, SurveyedAccount,
 };
 
 use super::{ChangeReceiver, InboundStream};
@@ -102,6 +102,11 @@ impl Handler for ReplicationHandler {
     async fn has_sent_all(&self, to: PeerIdentity) -> bool {
         let Some(receiver) = self.0.get() else { return false };
         Arc::clone(&receiver.host).has_sent_all(&to.site).await
+    }
+
+    async fn survey(&self, from: PeerIdentity, accounts: Vec<SurveyedAccount>) -> Result<Vec<Bytes>, String> {
+        let PeerCall { receiver, peer, .. } = self.call_from(&from).map_err(|error| error.to_string())?;
+        peer.report_versions(&*receiver.host, &accounts).await.map_err(|error| error.to_string())
     }
 
     async fn receive(&self, from: PeerIdentity, opening: StreamOpening, mut arriving: InboundCall) {

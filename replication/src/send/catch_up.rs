@@ -10,7 +10,7 @@
 //! - A bucket that left and returned has a new epoch and is treated as newly acquired, however briefly it was
 //!   away.
 //! - An account's change time and journal position come from its witness, without opening it. An account that
-//!   the peers are known to have in full is skipped.
+//!   the peers are known to have in full is skipped, as is one that a [survey](crate::survey) finds equal.
 //! - A node reports a complete scan only if it has checked each of its accounts since acquiring it.
 
 use std::cmp::Reverse;
@@ -23,6 +23,7 @@ use auth::UserRecord;
 use model::ownership::OwnerNode;
 use model::user::account_id;
 use model::{AccountId, Epoch};
+use rpc::replication::SURVEY_ACCOUNTS_MAX;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
@@ -206,8 +207,8 @@ impl CatchUpScan {
             is_unsure |= listed != Some(looked) && !taken.is_empty();
 
             self.queue_requested(&mut queue);
-            while let Some(user) = queue.next() {
-                self.spawn_check(user).await;
+            while !queue.is_empty() {
+                self.check_next(&mut queue).await;
                 if version.has_changed().unwrap_or(false) && looked.elapsed() > DEBOUNCE {
                     break;
                 }
@@ -238,6 +239,20 @@ impl CatchUpScan {
             if !self.wait(&mut version, until, &users, &queue).await {
                 return;
             }
+        }
+    }
+
+    /// Surveys the front of the queue and drops its equal accounts, or else checks the next user.
+    async fn check_next(&self, queue: &mut CatchUpQueue) {
+        if let Some(accounts) = queue.begin_survey() {
+            let equal = self.replicator.survey(&*self.host, &accounts).await;
+            queue.remove_surveyed(&equal);
+
+            let mut progress = self.replicator.progress.lock();
+            progress.at += equal.len();
+            progress.stranded.retain(|id, _| !equal.contains(&id.account));
+        } else if let Some(user) = queue.next() {
+            self.spawn_check(user).await;
         }
     }
 
@@ -485,6 +500,8 @@ struct CatchUpQueue {
     held: BucketEpochs,
     /// Ordered by the ownership check that queued the user, then by change time, both newest first.
     waiting: BTreeSet<(Reverse<u64>, Reverse<u64>, Candidate)>,
+    /// The accounts of the last survey that are still waiting.
+    surveyed: HashSet<AccountId>,
     scan: u64,
 }
 
@@ -508,7 +525,35 @@ impl CatchUpQueue {
     }
 
     fn next(&mut self) -> Option<Candidate> {
-        self.waiting.pop_first().map(|(.., user)| user)
+        let (.., user) = self.waiting.pop_first()?;
+        if let Candidate::Stored(account) = &user {
+            self.surveyed.remove(account);
+        }
+        Some(user)
+    }
+
+    /// The stored accounts at the front of the queue, unless the first was in the last survey.
+    fn begin_survey(&mut self) -> Option<Vec<AccountId>> {
+        let (.., Candidate::Stored(first)) = self.waiting.first()? else { return None };
+        if self.surveyed.contains(first) {
+            return None;
+        }
+
+        let front = self.waiting.iter().take(SURVEY_ACCOUNTS_MAX).filter_map(|(.., user)| match user {
+            Candidate::Stored(account) => Some(*account),
+            Candidate::Listed(_) => None,
+        });
+        self.surveyed = front.collect();
+        Some(self.surveyed.iter().copied().collect())
+    }
+
+    fn remove_surveyed(&mut self, equal: &HashSet<AccountId>) {
+        let front: Vec<_> =
+            std::iter::from_fn(|| self.waiting.pop_first()).take(SURVEY_ACCOUNTS_MAX).collect();
+        let is_equal =
+            |user: &Candidate| matches!(user, Candidate::Stored(account) if equal.contains(account));
+        self.waiting.extend(front.into_iter().filter(|(.., user)| !is_equal(user)));
+        self.surveyed.retain(|account| !equal.contains(account));
     }
 
     fn is_empty(&self) -> bool {

@@ -17,7 +17,7 @@ use account::handle::AccountHandle;
 use account::owner::recovery::outside_stores::Postponed;
 use model::{MailboxName, SiteId, VersionVector};
 use replication::agreement::Agreement;
-use replication::host::{RETURN_WAIT, Replica as _};
+use replication::host::{GenerationId, RETURN_WAIT, Replica as _};
 use tokio::sync::watch;
 
 use super::peer_wait;
@@ -69,9 +69,14 @@ pub(in crate::accounts) struct RollbackCheck {
 
 impl RollbackCheck {
     /// The initial state when this node begins serving an account.
-    pub(in crate::accounts) fn new(shared: &RegistryContext, user: &str, location: &AccountLocation) -> Self {
+    pub(in crate::accounts) fn new(
+        shared: &RegistryContext,
+        id: GenerationId,
+        user: &str,
+        location: &AccountLocation,
+    ) -> Self {
         let replicator = &shared.replicator;
-        let (pending, known) = match replicator.replicates(user) {
+        let (mut pending, known) = match replicator.replicates(user) {
             false => (RollbackWait::Settled, account::owner::replica::rollback::RollbackState::confirmed()),
             true if replicator.has_strict_uids => {
                 (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::strict())
@@ -80,9 +85,15 @@ impl RollbackCheck {
         };
         known.postpone(peer_wait::initially_postponed(shared, user, location));
 
+        let surveyed_by = replicator.take_surveyed_sites(id);
+        if surveyed_by != 0 && replicator.unreported_peers(user, surveyed_by).next().is_none() {
+            known.confirm();
+            pending = RollbackWait::Settled;
+        }
+
         Self {
             wait: watch::Sender::new(pending),
-            confirmed_by: Default::default(),
+            confirmed_by: AtomicU16::new(surveyed_by),
             known: Arc::new(known),
             agreeing: Default::default(),
             has_arrived: AtomicBool::new(false),

@@ -1,18 +1,24 @@
 //! Remembers, outside its home, which changes a replicated account had when it was closed or came to rest.
 //!
 //! A witness shows that a home has lost changes, but not which. With this note, a peer's version vector shows whether
-//! that peer has them all.
+//! that peer has them all. Sites also compare their notes, so that they need not open equal accounts.
 //!
 //! Invariant: a note counts only if it is as new as the witness. It is not synced, because a missing, torn or outdated
-//! one merely leaves the decision to the operator.
+//! one merely has the account opened, or leaves the decision to the operator.
 
 use std::path::{Path, PathBuf};
 
 use account::Owner;
-use model::VersionVector;
+use account::api::fencing::Witnessed;
+use catalog::Entry;
+use journal::SegmentName;
+use model::{AccountId, VersionVector};
 use nfs_compat::{Fs, replace_unsynced};
+use replication::host::ClosedVersion;
 use serde::{Deserialize, Serialize};
+use store::paths::Home;
 
+use super::directory::AccountDirectory;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::volume;
@@ -30,7 +36,7 @@ struct VersionNote {
 
 impl Account {
     pub(super) fn version_file(&self) -> PathBuf {
-        volume::directory(self.shared.directory.root()).join(DIRECTORY).join(self.id.to_string())
+        self.shared.directory.version_file(self.id)
     }
 
     /// Records the owner's committed version. Blocking.
@@ -61,6 +67,28 @@ impl Account {
         let is_current =
             |note: &VersionNote| note.lsn >= witness.lsn && note.modseq >= witness.high_water.modseq;
         Ok(read(&*self.shared.fs, &file).filter(is_current).map(|note| note.seen))
+    }
+}
+
+impl AccountDirectory {
+    fn version_file(&self, account: AccountId) -> PathBuf {
+        volume::directory(self.root()).join(DIRECTORY).join(account.to_string())
+    }
+
+    /// The account's version, if its note and its journal both end exactly at the witness. Blocking.
+    pub(crate) fn closed_version(&self, entry: &Entry, witness: &Witnessed) -> Option<ClosedVersion> {
+        let fs = &*self.fs;
+        let note = read(fs, &self.version_file(entry.record.id())).filter(|note| note.lsn == witness.lsn)?;
+
+        // The home may be gone or older than the witness. On a private volume it may also be newer.
+        let journal = Home::journal_in(&self.absolute(&entry.stored()?.home));
+        let files = fs.read_dir(&journal).ok()?;
+        let last = files.iter().filter_map(|file| SegmentName::parse(file.name.to_str()?)).max()?;
+        let length = fs.metadata(&journal.join(last.to_string())).ok()?.length;
+
+        let is_last = last == SegmentName { epoch: witness.epoch, segment: witness.segment };
+        (is_last && length == u64::from(witness.length))
+            .then_some(ClosedVersion { lsn: note.lsn, seen: note.seen })
     }
 }
 

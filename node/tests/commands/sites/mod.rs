@@ -15,5 +15,6 @@ mod quiescence;
 mod roaming;
 pub(crate) mod rollback;
 mod runbook;
+mod survey;
 mod uid_home;
 mod uid_replies;

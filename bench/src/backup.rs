@@ -16,6 +16,7 @@ use testkit::client::imap::Imap;
 use testkit::client::in_parallel;
 
 use crate::isolation::p99_ms;
+use crate::machine::children_time;
 use crate::mail::message;
 use crate::servers::{self, Format};
 use crate::stores::{self, Stores};
@@ -30,8 +31,6 @@ const QUIET_DELIVERIES: u64 = 500;
 const PAUSE: Duration = Duration::from_millis(3);
 const ADOPTING_CLIENTS: usize = 8;
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1800);
-/// The unit of the times in `/proc`.
-const TICK: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy)]
 struct Size {
@@ -220,13 +219,6 @@ fn run_sampling<T>(
         }
         Ok((running.join().ok().context("the command's thread panicked")??, samples))
     })
-}
-
-/// The processor time of the children that have ended: fields 16 and 17 in proc(5).
-fn children_time() -> Result<Duration> {
-    let stat = fs::read_to_string("/proc/self/stat")?;
-    let (_, fields) = stat.rsplit_once(") ").context("cannot parse /proc/self/stat")?;
-    fields.split(' ').skip(13).take(2).map(|ticks| Ok(TICK * ticks.parse::<u32>()?)).sum()
 }
 
 fn print_row(size: Size, program: &str, costs: [Cost; 2], rest: &str) {

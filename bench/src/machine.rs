@@ -91,3 +91,13 @@ pub(crate) fn missing() -> Option<String> {
 pub(crate) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
+
+/// The processor time of the children that have ended: fields 16 and 17 in proc(5).
+pub(crate) fn children_time() -> anyhow::Result<Duration> {
+    /// The unit of the times in `/proc`.
+    const TICK: Duration = Duration::from_millis(10);
+
+    let stat = fs::read_to_string("/proc/self/stat")?;
+    let (_, fields) = stat.rsplit_once(") ").context("cannot parse /proc/self/stat")?;
+    fields.split(' ').skip(13).take(2).map(|ticks| Ok(TICK * ticks.parse::<u32>()?)).sum()
+}

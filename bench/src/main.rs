@@ -17,6 +17,7 @@ mod database_logins;
 mod figure;
 mod growth;
 mod isolation;
+mod life_cycle;
 mod loads;
 mod machine;
 mod mail;
@@ -126,6 +127,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
         println!("{:<18} {}", account_catalog::NAME, account_catalog::ABOUT);
         println!("{:<18} {}", backup::NAME, backup::ABOUT);
+        println!("{:<18} {}", life_cycle::NAME, life_cycle::ABOUT);
         println!("{:<18} {}", storage::NAME, storage::ABOUT);
         println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
         println!("{:<18} {}", provider::NAME, provider::ABOUT);
@@ -153,6 +155,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     if only == backup::NAME {
         return backup::measure(&Stores::open(&arguments.data)?, arguments.messages);
+    }
+    if only == life_cycle::NAME {
+        return life_cycle::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
     }
     if only == storage::NAME {
         return storage::measure(Stores::open(&arguments.data)?.path());

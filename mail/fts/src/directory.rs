@@ -21,6 +21,7 @@ use tantivy::{Directory, HasLen};
 const BLOCK_BYTES: usize = 16 << 10;
 const CHECKSUM_BYTES: usize = 4;
 const DATA_BYTES: usize = BLOCK_BYTES - CHECKSUM_BYTES;
+const FOOTER_BYTES_MIN: usize = 8;
 
 #[derive(Clone)]
 pub(crate) struct CheckedDirectory {
@@ -52,12 +53,13 @@ impl Directory for CheckedDirectory {
     fn get_file_handle(&self, name: &Path) -> Result<Arc<dyn FileHandle>, OpenReadError> {
         let stored =
             self.fs.metadata(&self.path.join(name)).map_err(|error| open_error(name, error))?.length as usize;
-        Ok(Arc::new(CheckedFile {
-            directory: self.clone(),
-            name: name.into(),
-            stored,
-            last: Mutex::default(),
-        }))
+        let file = CheckedFile { directory: self.clone(), name: name.into(), stored, last: Mutex::default() };
+
+        // tantivy panics if a file is too short for its footer, before it has read anything.
+        if file.len() < FOOTER_BYTES_MIN {
+            file.read_block(0).map_err(|error| OpenReadError::wrap_io_error(error, name.into()))?;
+        }
+        Ok(Arc::new(file))
     }
 
     /// A running search may still read the file. It is removed after the update.
@@ -188,5 +190,31 @@ impl Write for BlockWriter {
 impl TerminatingWrite for BlockWriter {
     fn terminate_ref(&mut self, _: AntiCallToken) -> io::Result<()> {
         self.end_block()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nfs_compat::SimFs;
+    use tantivy::directory::ManagedDirectory;
+
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_truncated_anywhere_is_a_read_error() {
+        let fs: Arc<dyn Fs> = Arc::new(SimFs::new(1));
+        let checked = CheckedDirectory { fs: Arc::clone(&fs), path: "/".into() };
+        let directory = ManagedDirectory::wrap(Box::new(checked)).unwrap();
+        let mut file = directory.open_write(Path::new("whole")).unwrap();
+        file.write_all(b"terms").unwrap();
+        file.terminate().unwrap();
+        assert_eq!(directory.open_read(Path::new("whole")).unwrap().len(), 5);
+
+        let stored = fs.read(Path::new("/whole"), 4096).unwrap();
+        for length in 0..stored.len() {
+            let name = PathBuf::from(format!("cut-{length}"));
+            fs.create(&Path::new("/").join(&name)).unwrap().write_at(&stored[..length], 0).unwrap();
+            assert!(directory.open_read(&name).is_err(), "{length}");
+        }
     }
 }

@@ -152,13 +152,13 @@ impl Subject {
 
         let empty = self.whole_run(meter, None)?;
         let runs = USES.map(|used| Ok(self.whole_run(meter, Some(used))?.less(empty)));
-        self.server.restart()?;
+        self.restart()?;
         runs.into_iter().collect()
     }
 
     fn whole_run(&mut self, meter: Meter, used: Option<Use>) -> Result<Reading> {
         let before = Reading { processor: children_time()?, calls: self.calls()? };
-        self.server.restart()?;
+        self.restart()?;
         self.tls.poll(self.server.ports().imaps, self.accounts)?;
         if let Some(used) = used {
             self.use_all(meter, used)?;
@@ -194,14 +194,19 @@ impl Subject {
         tool("find", [&root, "-type", "d", "-exec", "touch", "-d", "3 hours ago", "{}", "+"])?;
 
         let tracer = if meter == Meter::Strace { file_calls::wrapper(&self.server)? } else { Vec::new() };
-        self.server.restart()?;
-        self.server.imap(self.accounts)?.logout()?;
+        self.restart()?;
         self.server.restart_with_wrapper([tracer, wrapper].concat())?;
         self.use_all(meter, Use::ListStatus)?;
 
         // Roost sweeps an account that it has not swept today, a second after opening it.
         std::thread::sleep(3 * METRICS_PAUSE);
         Ok(())
+    }
+
+    /// Dovecot binds its ports one by one, so only a login shows that it has them all.
+    fn restart(&mut self) -> Result<()> {
+        self.server.restart()?;
+        Ok(self.server.imap(self.accounts)?.logout()?)
     }
 
     fn used_accounts(&self, meter: Meter) -> usize {

@@ -39,11 +39,6 @@ impl FileCalls {
 
     fn add(&mut self, line: &str) {
         let Some((call, _)) = line.split_once('(') else { return };
-        // A debug build checks each descriptor before it closes it.
-        if line.contains("F_GETFD") {
-            return;
-        }
-
         let result = line.rsplit_once(" = ").map_or("", |(_, result)| result);
         self.all += 1;
         self.syncs += i64::from(SYNCS.contains(&call));
@@ -89,7 +84,6 @@ mod tests {
             "pwrite64(3</m/a>, \"\"..., 700, 0) = 700",
             "write(3</m/a>, \"\"..., 9) = -1 ENOSPC (No space left on device)",
             "fdatasync(3</m/a>) = 0",
-            "fcntl(3</m/a>, F_GETFD) = 0x1 (flags FD_CLOEXEC)",
         ] {
             calls.add(line);
         }

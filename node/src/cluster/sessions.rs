@@ -148,6 +148,10 @@ impl SessionTable {
         self.lock().values().map(|entry| entry.who.clone()).collect()
     }
 
+    pub fn total(&self) -> usize {
+        self.lock().len()
+    }
+
     pub fn count(&self, protocol: &str) -> usize {
         self.lock().values().filter(|entry| entry.who.protocol == protocol).count()
     }

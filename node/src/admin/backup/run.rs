@@ -7,6 +7,7 @@ use std::sync::Arc;
 use auth::ListedUser;
 use backup::{AccountKey, IfMissing, Repository};
 use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use model::user::account_id;
 use serde::{Deserialize, Serialize};
 
@@ -119,21 +120,25 @@ impl NodeRun<'_> {
     async fn save_all(&mut self, users: Vec<ListedUser>) -> Result<(), AdminError> {
         let Self { context, saver, .. } = *self;
         let total = users.len() as u64;
-        let attempts = futures::stream::iter(users).map(|listed| async move {
+        let mut waiting = users.into_iter().map(|listed| async move {
             let attempt = attempt_listed(context, saver, &listed).await;
             (listed, attempt)
         });
-        let mut attempts = attempts.buffer_unordered(ACCOUNTS_AT_ONCE);
+        let mut attempts = FuturesUnordered::new();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
 
         let mut outage = OutageGuard::default();
         let mut done = 0;
-        while let Some((listed, attempt)) = attempts.next().await {
+        loop {
+            let at_once = saves_at_once(cores, context.running.services.sessions.total());
+            attempts.extend(waiting.by_ref().take(at_once.saturating_sub(attempts.len())));
+            let Some((listed, attempt)) = attempts.next().await else { return Ok(()) };
+
             outage.note(attempt.as_ref().err())?;
             self.record(&listed, attempt);
             done += 1;
             context.progress(done, total, "accounts", "saving").await?;
         }
-        Ok(())
     }
 
     fn record(&mut self, listed: &ListedUser, attempt: Result<Attempt, AdminError>) {
@@ -196,4 +201,20 @@ async fn attempt_listed(
     }
     let force = saver.if_diverged == backup::IfDiverged::Save;
     context.at_owner(&user.into(), &BackUpAccount { force }).await.map(Attempt::Forwarded)
+}
+
+/// A low priority does not keep a backup from delaying clients, so it leaves them half of the cores.
+fn saves_at_once(cores: usize, sessions: usize) -> usize {
+    if sessions == 0 { ACCOUNTS_AT_ONCE } else { (cores / 2).clamp(1, ACCOUNTS_AT_ONCE) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_with_clients_saves_on_at_most_half_of_its_cores() {
+        assert_eq!([1, 2, 4, 32].map(|cores| saves_at_once(cores, 1)), [1, 1, 2, 4]);
+        assert_eq!(saves_at_once(2, 0), 4);
+    }
 }

@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 
-use nix::sys::statfs::{NFS_SUPER_MAGIC, fstatfs, statfs};
+use nix::sys::statfs::{FsType, NFS_SUPER_MAGIC, fstatfs, statfs};
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, open, statx};
 
@@ -35,30 +35,33 @@ fn device(found: &Statx) -> Device {
 pub(crate) struct NfsVolumes(Arc<Mutex<Vec<(Device, OwnedFd)>>>);
 
 impl NfsVolumes {
-    /// True if `directory` is on NFS, where a directory sync can be skipped.
+    /// The kind of filesystem that `directory` is on. On NFS, a directory sync can be skipped.
     ///
     /// A directory change is durable once the server replies, and `fsync` on a directory does nothing ("All
     /// directory operations under NFS are synchronous", Linux `fs/nfs/dir.c`). Opening the directory to sync
     /// it would still cost a request.
-    pub(crate) fn is_on_nfs(&self, directory: &Path) -> io::Result<bool> {
+    pub(crate) fn filesystem_of(&self, directory: &Path) -> io::Result<FsType> {
         let has_no_nfs = self.0.lock().is_empty();
-        if has_no_nfs && statfs(directory)?.filesystem_type() != NFS_SUPER_MAGIC {
-            return Ok(false);
+        if has_no_nfs {
+            let kind = statfs(directory)?.filesystem_type();
+            if kind != NFS_SUPER_MAGIC {
+                return Ok(kind);
+            }
         }
 
         let at = device(&statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::INO)?);
         let mut known = self.0.lock();
         if known.iter().any(|(volume, _)| *volume == at) {
-            return Ok(true);
+            return Ok(NFS_SUPER_MAGIC);
         }
 
         let opened = open(directory, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        let is_nfs = fstatfs(&opened)?.filesystem_type() == NFS_SUPER_MAGIC;
-        if is_nfs {
+        let kind = fstatfs(&opened)?.filesystem_type();
+        if kind == NFS_SUPER_MAGIC {
             let at = statx(&opened, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::INO)?;
             known.push((device(&at), opened));
         }
-        Ok(is_nfs)
+        Ok(kind)
     }
 }
 
@@ -76,6 +79,6 @@ mod tests {
         rustix::fs::link(&one, &two).unwrap();
         assert_eq!(identity(&one).unwrap(), identity(&two).unwrap());
         assert_ne!(identity(&one).unwrap(), identity(&three).unwrap());
-        assert!(!NfsVolumes::default().is_on_nfs(directory.path()).unwrap());
+        assert_ne!(NfsVolumes::default().filesystem_of(directory.path()).unwrap(), NFS_SUPER_MAGIC);
     }
 }

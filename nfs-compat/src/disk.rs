@@ -19,9 +19,9 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, FallocateFlags, fallocate};
+use nix::fcntl::{AT_FDCWD, FallocateFlags, OFlag, fallocate};
 use nix::sys::stat::{UtimensatFlags, utimensat};
-use nix::sys::statfs;
+use nix::sys::statfs::{self, FsType, NFS_SUPER_MAGIC};
 use nix::sys::time::TimeSpec;
 
 use crate::cached_stat::{self, FileIdentity, NfsVolumes};
@@ -92,6 +92,21 @@ impl DiskFs {
         Ok(Some(Self { grouped, ..Self::default() }))
     }
 
+    fn filesystem_of(&self, directory: &Path) -> Result<FsType> {
+        with_retries(|| self.nfs.filesystem_of(directory))
+            .map_err(|error| Error::new("look up directory", directory, error))
+    }
+
+    /// Reading old mail would otherwise write each file's inode. Only the file's owner may leave the access time alone.
+    fn open_existing(&self, path: &Path, options: &mut OpenOptions) -> Result<Box<dyn File>> {
+        match self.open_with("open", path, options.custom_flags(OFlag::O_NOATIME.bits())) {
+            Err(error) if error.source.is(Errno::EPERM) => {
+                self.open_with("open", path, options.custom_flags(0))
+            }
+            opened => opened,
+        }
+    }
+
     fn open_with(
         &self,
         operation: &'static str,
@@ -99,8 +114,6 @@ impl DiskFs {
         options: &OpenOptions,
     ) -> Result<Box<dyn File>> {
         let file = with_retries(|| options.open(path)).map_err(|error| Error::new(operation, path, error))?;
-        // Reading old mail would otherwise write each file's inode. Only the file's owner may set the flag.
-        let _ = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
         Ok(Box::new(DiskFile {
             path: path.to_owned(),
             file,
@@ -119,26 +132,25 @@ fn syncfs_reports_errors(release: &str) -> bool {
     numbers.next().flatten().zip(numbers.next().flatten()) >= Some((5, 17))
 }
 
-/// True if syncing a file also makes its new entry in `directory` durable.
+/// True if syncing a file on this kind of filesystem also makes its new directory entry durable.
 ///
 /// POSIX does not guarantee this, but ext4 and XFS do it by design, and `jepsen/tests/suite/power.rs` tests
 /// both with power cuts. The ext2 driver, deprecated in Linux 6.9, reports the same magic number as ext4 but
 /// lacks the guarantee.
-fn fsync_persists_name(directory: &Path) -> io::Result<bool> {
+fn fsync_persists_name(kind: FsType) -> bool {
     static HAS_EXT2: LazyLock<bool> = LazyLock::new(|| {
         read_table(Path::new("/proc/self/mounts"), 1 << 20).map_or(true, |mounts| mounts.contains(" ext2 "))
     });
-    let kind = statfs::statfs(directory)?.filesystem_type();
-    Ok(kind == statfs::EXT4_SUPER_MAGIC && !*HAS_EXT2 || kind == statfs::XFS_SUPER_MAGIC)
+    kind == statfs::EXT4_SUPER_MAGIC && !*HAS_EXT2 || kind == statfs::XFS_SUPER_MAGIC
 }
 
 impl Fs for DiskFs {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.open_with("open", path, OpenOptions::new().read(true))
+        self.open_existing(path, OpenOptions::new().read(true))
     }
 
     fn open_write(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.open_with("open", path, OpenOptions::new().read(true).write(true))
+        self.open_existing(path, OpenOptions::new().read(true).write(true))
     }
 
     // A lost reply to an exclusive create is indistinguishable from an existing name: both give `Exists`. The
@@ -186,8 +198,7 @@ impl Fs for DiskFs {
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
-        let is_on_nfs = with_retries(|| self.nfs.is_on_nfs(path));
-        if is_on_nfs.map_err(|error| Error::new("look up directory", path, error))? {
+        if self.filesystem_of(path)? == NFS_SUPER_MAGIC {
             return Ok(());
         }
         let directory = with_retries(|| OpenOptions::new().read(true).open(path))
@@ -202,10 +213,8 @@ impl Fs for DiskFs {
     fn sync_new(&self, file: &dyn File) -> Result<()> {
         file.sync()?;
         let Some(directory) = file.path().parent() else { return Ok(()) };
-        let is_synced = with_retries(|| {
-            self.nfs.is_on_nfs(directory).and_then(|nfs| Ok(nfs || fsync_persists_name(directory)?))
-        });
-        if is_synced.map_err(|error| Error::new("look up directory", directory, error))? {
+        let kind = self.filesystem_of(directory)?;
+        if kind == NFS_SUPER_MAGIC || fsync_persists_name(kind) {
             return Ok(());
         }
         self.sync_dir(directory)
@@ -213,9 +222,7 @@ impl Fs for DiskFs {
 
     fn sync_linked(&self, file: &dyn File, name: &Path) -> Result<()> {
         let directory = name.parent().unwrap_or(name);
-        let is_one_sync =
-            with_retries(|| Ok(!self.nfs.is_on_nfs(directory)? && fsync_persists_name(directory)?));
-        if !is_one_sync.map_err(|error| Error::new("look up directory", directory, error))? {
+        if !fsync_persists_name(self.filesystem_of(directory)?) {
             return file.sync().and_then(|()| self.sync_dir(directory));
         }
         // `fdatasync` would not persist the link, so use `fsync`. A new descriptor is safe, because the

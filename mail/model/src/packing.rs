@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use memchr::memmem;
+use memchr::memrchr_iter;
 
 use crate::EntryId;
 
@@ -105,8 +105,11 @@ impl FileNameFields {
             let mut room = [0; 32];
             let long = self.format_field(mark, &mut room);
             // Search from the end, where the sizes are. Their digits can also occur elsewhere by chance.
-            if let Some(at) = memmem::rfind(short, long) {
-                short.splice(at..at + long.len(), [mark]);
+            // Preparing a substring search would cost more than this does.
+            let found = memrchr_iter(long[0], short).find(|at| short[*at..].starts_with(long));
+            if let Some(at) = found {
+                short[at] = mark;
+                short.drain(at + 1..at + long.len());
             }
         }
     }

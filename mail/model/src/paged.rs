@@ -236,6 +236,43 @@ impl<const N: usize> PagedMap<N> {
     }
 }
 
+/// Fills a new map. While the keys ascend, that costs a fraction of [`PagedMap::insert`].
+#[derive(Default)]
+pub struct MapBuilder<const N: usize> {
+    map: PagedMap<N>,
+    /// The rows above all keys of `map`.
+    page: MapPage<N>,
+}
+
+impl<const N: usize> MapBuilder<N> {
+    pub fn insert(&mut self, key: [u8; N], value: &[u8]) {
+        let last = self.page.keys.last().or_else(|| self.map.pages.keys().next_back());
+        if last.is_some_and(|last| key <= *last) {
+            self.end_page();
+            return self.map.insert(key, value);
+        }
+
+        if self.page.octets() + N + size_of::<u32>() + value.len() > PAGE_BYTES_MAX {
+            self.end_page();
+        }
+        self.page.keys.push(key);
+        self.page.values.extend_from_slice(value);
+        self.page.ends.push(self.page.values.len() as u32);
+    }
+
+    pub fn finish(mut self) -> PagedMap<N> {
+        self.end_page();
+        self.map
+    }
+
+    fn end_page(&mut self) {
+        self.map.put(self.page.copy_range(0, self.page.keys.len()), 0);
+        self.page.keys.clear();
+        self.page.ends.clear();
+        self.page.values.clear();
+    }
+}
+
 impl<const N: usize> Pageable for PagedMap<N> {
     fn sweep(&self, sweep: &mut EvictionSweep) {
         for (slot, _) in self.pages.values() {
@@ -311,6 +348,21 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(40))]
+        #[test]
+        fn a_builder_accepts_keys_in_any_order(
+            runs in prop::collection::vec((0..600u16, 1..150u16, prop_oneof![0..300usize, Just(9000)]), 1..8),
+        ) {
+            let mut builder = MapBuilder::default();
+            let mut plain = BTreeMap::new();
+            for (first, count, length) in runs {
+                for key in (first..first + count).map(u16::to_be_bytes) {
+                    builder.insert(key, &vec![key[1]; length]);
+                    plain.insert(key, vec![key[1]; length]);
+                }
+            }
+            prop_assert_eq!(all(&builder.finish()), plain);
+        }
+
         #[test]
         fn a_paged_map_matches_a_plain_map_across_eviction(
             steps in prop::collection::vec((0..5u8, 0..600u16, 1..150u16, prop_oneof![9 => 0..300usize, 1 => Just(9000)]), 1..30),

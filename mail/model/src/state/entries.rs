@@ -14,9 +14,9 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::pages::EntryPages;
-use super::{AccountFacts, AccountState, Entry, EntryIndex, index};
+use super::{AccountFacts, AccountState, Entry, EntryIndex, index, packed};
 use crate::EntryId;
-use crate::paged::{self, PagedMap};
+use crate::paged::{self, MapBuilder, PagedMap};
 use crate::spill::{Pageable, Spill};
 
 /// The entries that may have changed. Becomes `None` when there are too many to be worth tracking.
@@ -194,11 +194,14 @@ impl<'de> Deserialize<'de> for Entries {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Entries, A::Error> {
-                let mut entries = Entries::default();
+                let mut pages = MapBuilder::default();
+                let mut octets = Vec::new();
+                let mut name = Vec::new();
                 while let Some((id, entry)) = map.next_entry()? {
-                    entries.all.insert(id, entry);
+                    packed::pack(id, &entry, &mut name, &mut octets);
+                    pages.insert(*id.as_bytes(), &octets);
                 }
-                Ok(entries)
+                Ok(Entries { all: pages.finish().into(), touched: DirtyEntries::default() })
             }
         }
         deserializer.deserialize_map(EntriesVisitor)

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::EntryTag;
 use super::pages::EntryPages;
-use crate::paged::{self, PagedMap};
+use crate::paged::{self, MapBuilder, PagedMap};
 use crate::spill::{Pageable, Spill};
 use crate::{DeliveryKey, Dot, EntryId, MailboxId};
 
@@ -47,10 +47,11 @@ impl EntryIndex {
     /// Builds the index. Keys are inserted in order, which produces full pages.
     pub(super) fn of(entries: &EntryPages) -> Self {
         let mut index = Self::default();
+        let mut tagged: BTreeMap<_, MapBuilder<_>> = BTreeMap::new();
         let mut keys = Vec::new();
         for (id, (tags, delivery)) in entries.prefixes() {
             for tag in tags.iter() {
-                index.add_tag(tag.mailbox, id);
+                tagged.entry(tag.mailbox).or_default().insert(*id.as_bytes(), &[]);
             }
             keys.extend(delivery.map(|key| (key.short(), id)));
             if tags.iter().any(EntryTag::is_recovered) {
@@ -58,13 +59,17 @@ impl EntryIndex {
             }
         }
 
+        index.tagged = tagged.into_iter().map(|(mailbox, entries)| (mailbox, entries.finish())).collect();
+
         keys.sort_unstable();
+        let mut keyed = MapBuilder::default();
         for same in keys.chunk_by(|(one, _), (other, _)| one == other) {
             for (key, id) in same {
-                index.keyed.insert(pair(*key, *id), &[]);
+                keyed.insert(pair(*key, *id), &[]);
             }
             index.duplicated.extend(same.get(1).map(|(key, _)| key));
         }
+        index.keyed = keyed.finish();
         index
     }
 

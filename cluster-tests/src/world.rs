@@ -279,6 +279,7 @@ impl SimOpener {
         let witness: Arc<dyn Witness> = Arc::new(line);
         let format: Arc<dyn Format> = Arc::new(Maildir::new(Arc::clone(&process.fs), &home));
         let setup = Setup {
+            adoption: account::owner::setup::AdoptionTiming::AtOpen,
             account: self.account,
             user: "ada@example.org".to_owned(),
             site: SiteId::new(1).ok_or_else(|| SimOpenError::Wrong("site 1 exists".to_owned()))?,

@@ -3,20 +3,19 @@
 //! Invariants:
 //! - A plan never includes the chain from a mark to its checkpoint, or a record that is retained for a peer
 //!   site.
-//! - A plan is made from a committed mark. The next owner therefore reads the same checkpoint or a newer one,
+//! - A plan is made from a committed segment. The next owner therefore reads the same checkpoint or a newer one,
 //!   and misses nothing (L-UN).
 //! - Only files in a plan are removed, and names are never reused.
 
 use std::path::Path;
 use std::time::SystemTime;
 
-use model::AccountId;
 use nfs_compat::Fs;
 
+use crate::identify::read_header;
 use crate::name::{CheckpointName, SegmentName};
-use crate::reader::{Chain, ReadError, segment_names};
-use crate::scan::{SegmentFile, load};
-use crate::segment::Mark;
+use crate::reader::segment_names;
+use crate::segment::Header;
 
 /// What to keep beyond the needs of the newest checkpoint.
 #[derive(Clone, Copy, Debug)]
@@ -37,56 +36,54 @@ pub struct Plan {
     pub checkpoints: Vec<CheckpointName>,
 }
 
-/// Finds the files that an owner starting from `mark` does not need.
-pub fn plan(
+/// Finds the segments that an owner starting from the committed segment `last` does not need. The headers in `known`
+/// are not read again.
+pub fn obsolete_segments(
     fs: &dyn Fs,
     journal: &Path,
-    checkpoints: &Path,
-    account: AccountId,
-    mark: &Mark,
+    last: &Header,
+    known: &[Header],
     retention: &Retention,
-) -> Result<Plan, ReadError> {
-    let chain = Chain { fs, directory: journal, account, expected: None };
-    let last = chain.pinned(&mark.pin())?.header;
-    let Some(newest) = last.checkpoint.map(|checkpoint| checkpoint.name) else {
-        return Ok(Plan::default());
-    };
+) -> nfs_compat::Result<Vec<SegmentName>> {
+    let Some(newest) = last.checkpoint.map(|checkpoint| checkpoint.name) else { return Ok(Vec::new()) };
     let floor = newest.lsn.min(retention.passed_lsn);
+    let spare = newest.lsn.min(retention.spare_lsn);
+    let modified =
+        |name: SegmentName| fs.metadata(&journal.join(name.to_string())).map(|found| found.modified);
+
+    // Higher names belong to a later writer, which may be running.
+    let mut others = segment_names(fs, journal)?;
+    others.retain(|name| *name < last.name);
 
     // Walk back along the chain. A segment is obsolete if its successor starts at or before the record after
     // the floor. All earlier segments are then obsolete too.
-    let spare = newest.lsn.min(retention.spare_lsn);
-    let mut in_chain = vec![last.name];
-    let mut passed = Vec::new();
-    let mut is_old = false;
-    let mut header = last;
-    while let Some(pin) = header.previous.filter(|pin| pin.name < header.name) {
-        let SegmentFile::Segment(previous) = load(fs, journal, account, pin.name)? else { break };
-        in_chain.push(pin.name);
-        if !is_old && header.first_lsn <= spare.saturating_add(1) {
-            is_old = fs.metadata(&journal.join(pin.name.to_string()))?.modified < retention.kept_since;
+    let mut obsolete = Vec::new();
+    let mut header = last.clone();
+    while let Some(pin) = header.previous.filter(|pin| pin.name < header.name)
+        && let Ok(at) = others.binary_search(&pin.name)
+    {
+        let previous = match known.iter().find(|known| known.name == pin.name) {
+            Some(known) => Some(known.clone()),
+            None => read_header(fs, journal, pin.name)?,
+        };
+        let Some(previous) = previous.filter(|previous| previous.account == last.account) else { break };
+        others.remove(at);
+
+        let is_passed = !obsolete.is_empty() || header.first_lsn <= floor.saturating_add(1);
+        let is_spare = header.first_lsn <= spare.saturating_add(1);
+        if is_passed || is_spare && modified(pin.name)? < retention.kept_since {
+            obsolete.push(pin.name);
         }
-        if is_old || header.first_lsn <= floor.saturating_add(1) {
-            passed.push(pin.name);
-        }
-        header = previous.header;
+        header = previous;
     }
 
-    let mut segments = passed;
-    for name in segment_names(fs, journal)? {
-        // Higher names belong to a later writer, which may be running.
-        if name > mark.name() || in_chain.contains(&name) {
-            continue;
-        }
-        if fs.metadata(&journal.join(name.to_string()))?.modified < retention.orphans_before {
-            segments.push(name);
+    for orphan in others {
+        if modified(orphan)? < retention.orphans_before {
+            obsolete.push(orphan);
         }
     }
-    segments.sort_unstable();
-    let mut old = checkpoint_names(fs, checkpoints)?;
-    // A newer checkpoint may be about to be pinned.
-    old.retain(|name| name.lsn < newest.lsn);
-    Ok(Plan { segments, checkpoints: old })
+    obsolete.sort_unstable();
+    Ok(obsolete)
 }
 
 /// Removes the planned files, ignoring those already gone. The oldest go first, so that the rest always form

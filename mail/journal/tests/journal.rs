@@ -498,31 +498,23 @@ fn trimming_removes_files_that_no_checkpoint_or_peer_needs() {
     let spare = checkpoint(&fs, epoch(5), 2);
     let pin = checkpoint(&fs, epoch(7), 12);
     let unpinned = checkpoint(&fs, epoch(7), 13);
-    let mark = write(&mut create(&fs, after(&mark, name(7, 0), Some(pin))), 1);
-    let plan = |passed_lsn, orphans_before| {
-        trim::plan(
-            &fs,
-            journal_dir(),
-            checkpoint_dir(),
-            ACCOUNT,
-            &mark,
-            &retention(passed_lsn, orphans_before),
-        )
-        .unwrap()
-    };
+    let last = after(&mark, name(7, 0), Some(pin));
+    let mark = write(&mut create(&fs, last.clone()), 1);
+    let obsolete = |retention| trim::obsolete_segments(&fs, journal_dir(), &last, &[], &retention).unwrap();
     let (now, later) = (fs.now(), fs.now() + Duration::from_secs(1));
     // The second owner's first record is 7, which a peer at 6 still needs.
-    assert_eq!(plan(6, now).segments, [name(1, 0), name(1, 1)]);
-    assert_eq!(plan(u64::MAX, now).segments, OWNERS_SEGMENTS.map(|(epoch, segment)| name(epoch, segment)));
-    assert!(plan(0, later).segments == [name(6, 0)]);
+    assert_eq!(obsolete(retention(6, now)), [name(1, 0), name(1, 1)]);
+    assert_eq!(
+        obsolete(retention(u64::MAX, now)),
+        OWNERS_SEGMENTS.map(|(epoch, segment)| name(epoch, segment))
+    );
+    assert_eq!(obsolete(retention(0, later)), [name(6, 0)]);
     // Retention for peers expires, but the records after the fallback checkpoint are kept.
-    let kept = |kept_since| Retention { spare_lsn: 6, kept_since, ..retention(0, now) };
-    let old = |kept_since| {
-        trim::plan(&fs, journal_dir(), checkpoint_dir(), ACCOUNT, &mark, &kept(kept_since)).unwrap().segments
-    };
-    assert_eq!((old(now), old(later)), (Vec::new(), plan(6, now).segments));
-    let everything = plan(u64::MAX, later);
-    assert_eq!((everything.segments.len(), &everything.checkpoints), (5, &vec![spare.name]));
+    let old = |kept_since| obsolete(Retention { spare_lsn: 6, kept_since, ..retention(0, now) });
+    assert_eq!((old(now), old(later)), (Vec::new(), obsolete(retention(6, now))));
+    let everything =
+        trim::Plan { segments: obsolete(retention(u64::MAX, later)), checkpoints: vec![spare.name] };
+    assert_eq!(everything.segments.len(), 5);
     trim::remove(&fs, journal_dir(), checkpoint_dir(), &everything).unwrap();
     trim::remove(&fs, journal_dir(), checkpoint_dir(), &everything).unwrap();
     fs.crash(1);
@@ -537,10 +529,8 @@ fn nothing_is_trimmed_before_the_first_checkpoint() {
     let fs = SimFs::new(1);
     let mark = three_owners(&fs);
     let all = retention(u64::MAX, fs.now() + Duration::from_secs(1));
-    assert_eq!(
-        trim::plan(&fs, journal_dir(), checkpoint_dir(), ACCOUNT, &mark, &all).unwrap(),
-        trim::Plan::default()
-    );
+    let last = after(&mark, name(7, 0), None);
+    assert_eq!(trim::obsolete_segments(&fs, journal_dir(), &last, &[], &all).unwrap(), []);
 }
 
 proptest! {

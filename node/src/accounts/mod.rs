@@ -36,6 +36,7 @@ use account::api::AccountResponse;
 use account::api::fencing::{Fencing, Volume, Witness};
 use account::owner::admin::verify::BodyVerifier;
 use account::owner::ops::auto_create::ConfiguredMailbox;
+use account::owner::setup::AdoptionTiming;
 use account::reader::Reader;
 use account::{Limits, Now, Owner, Refused, Request, Setup, Snapshot};
 use auth::UserName;
@@ -398,8 +399,10 @@ impl Account {
 
     fn open_intact(&self) -> Result<Box<Owner>, AccountError> {
         let began = time::now();
-        let open =
-            |setup: &Setup| self.opening.open(setup, &self.shared.metrics, |wait| self.schedule_reopen(wait));
+        let open = |setup: &Setup| {
+            let setup = Setup { adoption: AdoptionTiming::OnDemand, ..setup.clone() };
+            self.opening.open(&setup, &self.shared.metrics, |wait| self.schedule_reopen(wait))
+        };
         let mut setup = self.setup()?;
         let mut owner = open(&setup)?;
         if self.should_switch_store(&setup.home, &mut owner) {
@@ -407,6 +410,11 @@ impl Account {
             self.reinitialize(&setup)?;
             setup = self.setup()?;
             owner = open(&setup)?;
+        }
+
+        // A session may be a command that still moves the previous owner's files.
+        if self.activity.sessions() == 0 {
+            owner.continue_files();
         }
         Ok(self.activate(owner, setup.fencing.epoch, began))
     }
@@ -447,6 +455,7 @@ impl Account {
             format,
             fencing,
             limits: Limits { retention: self.retention(), ..shared.limits.clone() },
+            adoption: AdoptionTiming::AtOpen,
             quota: Arc::clone(&self.quota.limits),
             messages: Arc::clone(&self.messages),
             configured: shared.configured.clone(),
@@ -532,6 +541,13 @@ impl Account {
         let before = owner.snapshot();
         owner.tick(now());
         self.announce(owner, &before, announce::Cause::Background);
+
+        // An adoption goes on after the work of other accounts, and counts as a use.
+        let now_us = time::unix_us();
+        if owner.is_healthy() && owner.next_adoption_step().is_some_and(|due| due <= now_us) {
+            self.times.used_us.store(now_us, Ordering::Relaxed);
+            self.queue.lock().tick = true;
+        }
     }
 }
 

@@ -102,9 +102,12 @@ impl Services {
         }
     }
 
-    /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
+    /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes, and
+    /// adopts all folders of an existing Maildir.
     pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
-        self.open_registered(record, self.unopened(record).await?).await
+        let account = self.open_registered(record, self.unopened(record).await?).await?;
+        account.finish_adoption().await?;
+        Ok(account)
     }
 
     async fn open_registered(

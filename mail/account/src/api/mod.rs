@@ -76,8 +76,8 @@ impl Request {
             && !matches!(self, Self::Import(Import::Recall { .. }))
     }
 
-    pub fn is_scan(&self) -> bool {
-        matches!(self, Self::Scan(_))
+    pub fn scan(&self) -> Option<Scan> {
+        if let Self::Scan(scan) = self { Some(*scan) } else { None }
     }
 
     /// Whether the request counts as a use of the account at this site, and so needs the rollback check and the
@@ -191,6 +191,17 @@ pub enum Scan {
     NewMailboxes,
     /// Finds delivered and renamed files in one mailbox, or in all.
     Messages { mailbox: Option<MailboxId> },
+}
+
+impl Scan {
+    /// Whether `snapshot` may be the reply if the owner cannot run the scan.
+    pub fn can_be_skipped(self, snapshot: &Snapshot) -> bool {
+        match self {
+            Self::NewMailboxes => true,
+            Self::Messages { mailbox: Some(id) } => !snapshot.unadopted.contains_key(&id),
+            Self::Messages { mailbox: None } => snapshot.unadopted.is_empty(),
+        }
+    }
 }
 
 /// Work on the account's files.

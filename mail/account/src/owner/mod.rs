@@ -37,11 +37,13 @@ use model::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use store::dovecot::MboxFile;
+use store::format::dbox::WriterState;
 use store::heal::Healed;
 
 use crate::api::high_water::HighWaterMarks;
 use crate::api::{AccountResponse, Change, Maintenance, Numbering, Refused, Reply, Request, Scan};
 use crate::owner::migrate::legacy_modseq::LegacyModSeqs;
+use crate::owner::migrate::on_demand::WaitingFolders;
 use crate::owner::ops::retained_messages::RemovalBurst;
 use crate::owner::ops::uid::Renumbered;
 use crate::owner::persist::commit::{CommitFailure, CommitLog};
@@ -140,6 +142,7 @@ struct RescanState {
     /// The error of a file that could not be adopted, because its key is missing.
     missing_key: Option<String>,
     saved_times: Option<PendingTimes>,
+    saved_writer: WriterState,
     /// The mbox files in the last listing.
     mbox_files: BTreeMap<MailboxName, MboxFile>,
 }
@@ -163,6 +166,7 @@ struct AdoptionState {
     legacy_modseqs: Option<LegacyModSeqs>,
     /// True if the previous server's subscription list could not be read during adoption.
     subscriptions_unreadable: bool,
+    waiting: WaitingFolders,
 }
 
 /// The uncommitted records and staged bodies of the current batch.
@@ -237,6 +241,7 @@ impl Owner {
         self.wake(now);
         self.resume_postponed(now);
         self.prepare_for(now, &batch);
+        self.adopt_for(now, &batch);
 
         let mut answers = Vec::with_capacity(batch.len());
         let mut decided = Vec::new();
@@ -399,6 +404,7 @@ impl Owner {
             self.note_incarnation_committed(&batch.records);
             self.publish();
             self.apply_writeback(now);
+            self.cache_encrypted_headers(now, &batch);
         }
         self.update_modseq_map();
 

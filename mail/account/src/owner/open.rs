@@ -176,7 +176,11 @@ impl Owner {
         }
 
         // If the store cannot be listed, it is scanned again later. Journaled mail stays readable meanwhile.
-        let discovered = if self.defer_empty_home(now) { None } else { Some(self.discover(now)) };
+        let discovered = if self.defer_empty_home(now) {
+            None
+        } else {
+            Some(self.with_waiting_folders(|owner| owner.discover(now)))
+        };
         // Clients would take an empty mailbox as a sign that its messages were removed.
         if let Some(why) = self.scan.missing_key.take() {
             return Err(OpenError::NotStored(why));

@@ -155,6 +155,14 @@ impl PeerTopology for NoPeerSites {
     }
 }
 
+/// When the messages in the folders of another server's Maildir are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AdoptionTiming {
+    AtOpen,
+    /// For an owner that serves requests. Its snapshots can lack mail ([`Snapshot::unadopted`](crate::Snapshot)).
+    OnDemand,
+}
+
 /// Everything that an owner needs.
 #[derive(Clone)]
 pub struct Setup {
@@ -172,6 +180,7 @@ pub struct Setup {
     pub format: Arc<dyn Format>,
     pub fencing: Fencing,
     pub limits: Limits,
+    pub adoption: AdoptionTiming,
     pub quota: Arc<QuotaLimits>,
     /// The account's message count, for callers that wait for it to open and have no snapshot yet.
     pub messages: Arc<AtomicU64>,

@@ -191,6 +191,14 @@ impl Reader {
             .collect()
     }
 
+    /// Caches what a message's header can answer. After a failure, the next request reads the message.
+    pub(crate) fn cache_header(&self, now: Now, mailbox: MailboxId, message: &MessageView) {
+        if self.cache.is_some() {
+            let fields = Fields::ENVELOPE | Fields::HEADER;
+            self.read(now, mailbox, &[ToRead { message, fields, body: None }]);
+        }
+    }
+
     /// Returns each message's cached fields, complete or not, and the fields worth caching.
     fn lookup_cached(
         &self,

@@ -66,6 +66,8 @@ pub struct Snapshot {
     pub pending_uids: usize,
     /// The quota usage of those messages, by mailbox.
     pub pending_uid_usage: BTreeMap<MailboxId, QuotaAmount>,
+    /// The folders of another server that look empty until a request needs their messages, with their estimated usage.
+    pub unadopted: BTreeMap<MailboxId, QuotaAmount>,
     /// The visible messages whose bodies are missing, by mailbox. They use no quota.
     pub missing_usage: BTreeMap<MailboxId, QuotaAmount>,
     /// `None` while bodies are pending, because clients then see less than the version vector covers.
@@ -98,6 +100,7 @@ impl Snapshot {
             last_own: None,
             pending_uids: 0,
             pending_uid_usage: BTreeMap::new(),
+            unadopted: BTreeMap::new(),
             missing_usage: BTreeMap::new(),
             shown: None,
         })

@@ -48,11 +48,13 @@ impl Quota {
     /// The account's usage, excluding exempt mailboxes and messages whose bodies are missing.
     pub fn used(&self, snapshot: &Snapshot) -> QuotaAmount {
         let all = QuotaAmount { bytes: snapshot.used_bytes, messages: snapshot.messages };
-        let all = snapshot.pending_uid_usage.values().fold(all, |all, room| all.plus(*room));
+        let hidden = snapshot.pending_uid_usage.values().chain(snapshot.unadopted.values());
+        let all = hidden.fold(all, |all, room| all.plus(*room));
         let all = snapshot.missing_usage.values().fold(all, |all, gone| all.minus(gone.bytes, gone.messages));
         let views = self.exempt_mailboxes().filter_map(|name| snapshot.by_name(name)?.view.as_ref());
         views.fold(all, |all, view| {
             let room = snapshot.pending_uid_usage.get(&view.id).copied().unwrap_or_default();
+            let room = room.plus(snapshot.unadopted.get(&view.id).copied().unwrap_or_default());
             let missing = snapshot.missing_usage.get(&view.id).copied().unwrap_or_default();
             all.plus(missing).minus(view.size_bytes, u64::from(view.len())).minus(room.bytes, room.messages)
         })

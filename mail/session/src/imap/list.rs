@@ -107,6 +107,7 @@ impl Imap {
             }
             if let (Some(items), Some(view)) = (&items, &row.view)
                 && view.kind != MailboxKind::Unloaded
+                && !snapshot.unadopted.contains_key(&view.id)
             {
                 encoder.status(&row.entry.name, &status_values(view, items, &options));
             }

@@ -160,6 +160,7 @@ pub(crate) fn empty_snapshot() -> Snapshot {
         scripts: Arc::default(),
         pending_uids: 0,
         pending_uid_usage: Default::default(),
+        unadopted: Default::default(),
         missing_usage: Default::default(),
         shown: None,
         last_own: None,

@@ -34,9 +34,9 @@ impl Account {
         mut request: Request,
     ) -> Result<AccountResponse, Refused> {
         let monitor = &self.shared.monitor;
-        let is_scan = request.is_scan();
+        let scan = request.scan();
         if monitor.is_suspended() {
-            return self.reply_while_suspended(is_scan);
+            return self.reply_while_suspended(scan);
         }
 
         if let Some(answer) = self.wait_for_quorum(&request).await {
@@ -56,7 +56,7 @@ impl Account {
 
         // The volume may have been suspended during those waits.
         if monitor.is_suspended() {
-            return self.reply_while_suspended(is_scan);
+            return self.reply_while_suspended(scan);
         }
         let adds = request.added().is_some() || matches!(request, Request::Change(Change::Copy { .. }));
         if adds && let Some(why) = self.shared.replicator.refusal(&self.user) {
@@ -87,7 +87,7 @@ impl Account {
                     answer
                 }
             },
-            () = monitor.wait_suspended(), if is_scan => self.reply_while_suspended(is_scan),
+            () = monitor.wait_suspended(), if scan.is_some() => self.reply_while_suspended(scan),
             () = monitor.wait_abandoned() => Err(Refused::Unknown),
         }
     }

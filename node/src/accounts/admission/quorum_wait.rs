@@ -40,9 +40,10 @@ impl Account {
                 QuorumStatus::None => false,
             };
 
-            if request.is_scan() {
+            if let Some(scan) = request.scan() {
                 // A later rescan picks up external changes.
-                let snapshot = self.snapshot().ok_or(Refused::NoMajority);
+                let snapshot = self.snapshot().filter(|snapshot| scan.can_be_skipped(snapshot));
+                let snapshot = snapshot.ok_or(Refused::NoMajority);
                 return Some(snapshot.map(|snapshot| AccountResponse { reply: Reply::Done, snapshot }));
             }
             if !doubtful || time::now() >= until {

@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use account::api::{AccountResponse, Reply};
-use account::{Owner, Request, Scan};
+use account::{Owner, Refused, Request, Scan};
 
 use crate::accounts::Account;
 use crate::time;
@@ -15,7 +15,7 @@ impl Account {
     /// The reply to a rescan that can find nothing. Returns `None` if the owner has to see the request.
     pub(in crate::accounts) fn skip_rescan(&self, request: &Request) -> Option<AccountResponse> {
         let needs_owner = self.needs_rescans.load(Ordering::Acquire) || !self.residence.is_awake();
-        if !request.is_scan() || needs_owner || self.has_moved() {
+        if request.scan().is_none() || needs_owner || self.has_moved() {
             return None;
         }
 
@@ -27,6 +27,19 @@ impl Account {
 
         self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
         Some(AccountResponse { reply: Reply::Done, snapshot })
+    }
+
+    /// Makes the snapshots show the mail of all folders, for a caller that reads them without a scan.
+    pub(crate) async fn finish_adoption(&self) -> Result<(), Refused> {
+        let is_finished = || self.snapshot().is_some_and(|snapshot| snapshot.unadopted.is_empty());
+        if is_finished() {
+            return Ok(());
+        }
+
+        match self.request(Scan::Messages { mailbox: None }.into()).await {
+            Err(refused) if !is_finished() => Err(refused),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     pub(in crate::accounts) fn rescan_is_due(&self, now_us: u64) -> bool {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use account::Refused;
 use account::api::fencing::WatchedVolume;
 use account::api::{AccountResponse, Reply};
+use account::{Refused, Scan};
 use store::volume_io::SUSPENDED;
 
 use crate::accounts::{Account, Registry};
@@ -31,10 +31,15 @@ impl Registry {
 }
 
 impl Account {
-    /// The reply to a request while the volume is suspended. A rescan (`looks`) gets the current snapshot,
-    /// and other requests are refused.
-    pub(in crate::accounts) fn reply_while_suspended(&self, looks: bool) -> Result<AccountResponse, Refused> {
-        if looks && let Some(snapshot) = self.servable_snapshot() {
+    /// The reply to a request while the volume is suspended. A scan gets the current snapshot, and other requests
+    /// are refused.
+    pub(in crate::accounts) fn reply_while_suspended(
+        &self,
+        scan: Option<Scan>,
+    ) -> Result<AccountResponse, Refused> {
+        if let Some(scan) = scan
+            && let Some(snapshot) = self.servable_snapshot().filter(|snapshot| scan.can_be_skipped(snapshot))
+        {
             return Ok(AccountResponse { reply: Reply::Done, snapshot });
         }
         Err(Refused::Unavailable(SUSPENDED.to_owned()))
@@ -44,7 +49,7 @@ impl Account {
     fn refuse_waiting(&self) {
         for (request, sender) in std::mem::take(&mut self.queue.lock().waiting) {
             // The caller may have stopped waiting.
-            let _ = sender.send(self.reply_while_suspended(request.is_scan()));
+            let _ = sender.send(self.reply_while_suspended(request.scan()));
         }
     }
 }

@@ -188,5 +188,6 @@ impl Account {
 
 pub(in crate::accounts) fn has_never_had_mail(snapshot: &Snapshot) -> bool {
     let mut views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
-    snapshot.messages == 0 && snapshot.pending_uids == 0 && views.all(|view| view.uid_next == Uid::FIRST)
+    let has_hidden_mail = snapshot.pending_uids > 0 || !snapshot.unadopted.is_empty();
+    snapshot.messages == 0 && !has_hidden_mail && views.all(|view| view.uid_next == Uid::FIRST)
 }

@@ -33,10 +33,14 @@ impl Account {
     }
 
     pub(super) fn home_state(&self, home: &Home) -> Result<HomeState, AccountError> {
-        if home.has_journal(&*self.shared.fs)? {
+        let fs = &*self.shared.fs;
+        let witness = self.shared.witness.read(self.id)?;
+        // The owner is about to read this segment, so looking for it costs less than a listing.
+        let last_segment = witness.map(|witness| home.journal().join(witness.mark().name().to_string()));
+        if last_segment.is_some_and(|segment| fs.metadata(&segment).is_ok()) || home.has_journal(fs)? {
             return Ok(HomeState::Used);
         }
-        Ok(if self.shared.witness.read(self.id)?.is_some() { HomeState::Missing } else { HomeState::New })
+        Ok(if witness.is_some() { HomeState::Missing } else { HomeState::New })
     }
 
     /// Reads the account's entry, and fails if the lookup that led here is outdated.

@@ -63,6 +63,9 @@ impl Account {
             return owner.commit(now(), requests);
         }
 
+        // Adopted mail is not news.
+        owner.adopt_for(now(), &requests);
+
         let mut answers = Vec::new();
         while let Some(cause) = requests.first().map(Cause::of) {
             let count = requests.iter().take_while(|request| Cause::of(request) == cause).count();
@@ -113,7 +116,8 @@ impl Account {
                 });
             }
 
-            let Some((name, new)) = change.new else { continue };
+            let new = change.new.filter(|(_, new)| !before.unadopted.contains_key(&new.id));
+            let Some((name, new)) = new else { continue };
             let empty = || Arc::new(MailboxView::from_messages(new.id, new.uid_validity, Vec::new()));
             let old = change
                 .old

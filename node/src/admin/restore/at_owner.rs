@@ -115,6 +115,8 @@ impl RestoreAccount {
             services.registry.replicator().retry(&account.replica());
         }
 
+        account.finish_adoption().await?;
+
         let one = OpenAccount { record, account, services: Arc::clone(services) };
         let busy = |_| AdminError::try_again("another restore or sync of this account is running");
         let _exclusive = one.account.importing.try_lock().map_err(busy)?;

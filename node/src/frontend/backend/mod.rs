@@ -783,7 +783,7 @@ fn without_detail(address: &str, delimiter: &str) -> Option<String> {
 /// Handles a request while nothing can be committed. Rescans return the last known snapshot, and all other
 /// requests are refused.
 fn reply_without_quorum(joined: &SessionAccount, request: &Request) -> Result<AccountResponse, Refused> {
-    if !request.is_scan() {
+    if request.scan().is_none() {
         return Err(Refused::NoMajority);
     }
     let snapshot = joined.snapshot().ok_or(Refused::NoMajority)?;

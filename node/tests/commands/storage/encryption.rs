@@ -5,6 +5,7 @@ use testkit::storage::{P256, dovecot_encryption, encryption_keys};
 use super::*;
 use crate::fixtures::node::eventually;
 use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::traced::{Traced, is_possible};
 
 fn exchange_with_dovecot(format: &str, compression: &str, key_kind: &str) {
     let mut node = Node::start();
@@ -113,4 +114,19 @@ fn sites_with_different_keys_and_formats_replicate_and_heal() {
         assert_no_clear_text(node);
     }
     assert_eq!(view(&imap(a)), view(&imap(b)));
+}
+
+#[test]
+fn the_envelope_of_a_large_message_is_served_without_decrypting_it() {
+    if !is_possible() {
+        return;
+    }
+    let mut node = Node::start();
+    let keys = encryption_keys(&node.path("site"), P256);
+    configure(&mut node, &keys);
+    super::fsync_count::deliver(&node, &[ADA], 5000);
+
+    let traced = Traced::attach(&node, None);
+    assert!(node.roost(&["fetch", ADA, "imap.envelope", "all"]).ok().contains("alone"));
+    assert!(traced.finish(false).steps_below(".roost,S=").is_empty());
 }

@@ -289,3 +289,38 @@ fn an_account_that_only_receives_mail_gets_checkpoints() {
     let has_files = |directory: &Path| fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some());
     eventually("a checkpoint", || has_files(&checkpoints).then_some(()));
 }
+
+#[test]
+fn clients_and_commands_see_folders_that_a_login_has_not_read() {
+    let node = Node::start_with(
+        Path::new("mail"),
+        &[String::new(), String::new(), "[quota]\nmessages = 3\n".to_owned()],
+    );
+    for folder in ["", ".Sent/", ".Archive/"] {
+        put(&node, &format!("{folder}cur/1600000001.M1P1.mx,S=39,W=43:2,S"), MESSAGE);
+        put(&node, &format!("{folder}dovecot-uidlist"), "3 V77 N9\n7 :1600000001.M1P1.mx,S=39,W=43\n");
+    }
+
+    let mut client = log_in(&node);
+    expect(&mut client, "GETQUOTAROOT INBOX", "MESSAGE 3 3");
+    expect(&mut client, "STATUS Sent (MESSAGES UIDNEXT UIDVALIDITY)", "MESSAGES 1 UIDNEXT 9 UIDVALIDITY 77");
+    assert_eq!(node.count_in("Archive"), 1);
+    ask(&mut client, "SELECT Archive");
+    expect(&mut client, "FETCH 1 UID", "UID 7");
+}
+
+#[test]
+fn folders_that_no_client_uses_are_adopted_in_the_background() {
+    let node = Node::start();
+    put(&node, FILE, MESSAGE);
+    put(&node, &format!(".Archive/{FILE}"), "Subject: archived\n\ntext\n");
+    let _client = log_in(&node);
+
+    // Only the journal names a file that the UID list does not have yet. INBOX has a file of the same name.
+    eventually("both messages are in the journal", || {
+        let segments = fs::read_dir(node.path("mail/example.org/ada/.roost/j")).unwrap();
+        let journal: Vec<u8> =
+            segments.flat_map(|segment| fs::read(segment.unwrap().path()).unwrap()).collect();
+        (String::from_utf8_lossy(&journal).matches("1600000001.M1P1.mx").count() == 2).then_some(())
+    });
+}

@@ -49,7 +49,7 @@ impl Owner {
         self.issue(stamp, Op::Metadata { mailbox: Some(id), key, value });
     }
 
-    /// Adopts one mailbox directory and its messages.
+    /// Adopts one mailbox directory and, unless they [wait](crate::owner::migrate::on_demand), its messages.
     pub(crate) fn adopt_mailbox(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
         let status = self.setup.format.legacy_status(&found.name).unwrap_or_else(|error| {
             // Continue without it. The clock is normally ahead of the legacy mod-sequences, and adopting the
@@ -86,6 +86,10 @@ impl Owner {
             self.record_guid(now, id, legacy.guid)?;
         }
 
+        if self.let_wait(id) {
+            return self.commit_now(now);
+        }
+
         self.rescan_mailbox(now, id, true)?;
         let same = self.uid_validity(id).ok().map(UidValidity::get) == legacy.uid_validity;
         if same {
@@ -96,6 +100,7 @@ impl Owner {
         }
 
         self.finish_adoption(now, id);
+        self.end_waiting(id);
         self.finish_batch(now, Vec::new());
         self.check_healthy()
     }

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - They are preserved only if no client can have seen a Roost mod-sequence: before the account is first
-//!   served, and not after a loss.
+//!   served or while the folder [waits](crate::owner::migrate::on_demand), and not after a loss.
 //! - They are not preserved if there are peer sites. Each site's legacy server had its own counter, and a
 //!   client does not say where its value came from (R-MS 3).
 //! - A message that differs from the legacy index gets a Roost mod-sequence, and so does its mailbox.
@@ -55,7 +55,12 @@ impl Owner {
         take_over: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let status = status.filter(|status| self.advance_clock_past(now, name, status.highest_modseq));
-        let may_keep = self.is_adopting_store() && !self.recovery.lost_state && self.setup.sites.count() == 0;
+        let is_waiting = self.named_exactly(name).is_some_and(|named| {
+            let is_untouched = self.is_adopting(named.id) && !self.image.state.has_entries(named.id);
+            is_untouched && self.adoption.waiting.is_unseen(named.id)
+        });
+        let is_unseen = self.is_adopting_store() || is_waiting;
+        let may_keep = is_unseen && !self.recovery.lost_state && self.setup.sites.count() == 0;
         self.adoption.legacy_modseqs =
             status.filter(|status| may_keep && status.highest_modseq > 0).and_then(|status| {
                 Some(LegacyModSeqs { highest: ModSeq(status.highest_modseq), messages: status.messages? })

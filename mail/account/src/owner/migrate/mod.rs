@@ -8,3 +8,4 @@ pub mod legacy_metadata;
 pub(crate) mod legacy_modseq;
 mod mbox;
 mod mbox_fingerprints;
+pub(crate) mod on_demand;

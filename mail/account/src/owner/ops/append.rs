@@ -8,7 +8,7 @@ use store::format::{NewBody, Source};
 
 use crate::api::now::Now;
 use crate::api::{Append, Expunge, MailboxRef, NewMessage, Refused, Reply};
-use crate::owner::Owner;
+use crate::owner::{CommitBatch, Owner};
 use crate::snapshot::MessageView;
 use crate::snapshot::quota::QuotaAmount;
 
@@ -72,6 +72,21 @@ impl Owner {
         }
 
         Ok(Reply::Appended { mailbox, uid_validity: uids.uid_validity, uids: uids.known(), entries })
+    }
+
+    /// Caches the headers of the large messages in a committed batch. No part of an encrypted message can be read
+    /// before all of it is verified, so a client that asked for a header would wait for that.
+    pub(crate) fn cache_encrypted_headers(&self, now: Now, batch: &CommitBatch) {
+        const LARGE_BYTES: u64 = 256 << 10;
+        if self.setup.home.storage.encoding.public_key.is_none() || batch.staged.is_empty() {
+            return;
+        }
+
+        let added = batch.records.iter().filter_map(|record| record.op.added());
+        let large = added.filter(|append| append.header.size >= LARGE_BYTES);
+        for (mailbox, message) in large.filter_map(|append| self.image.visible(append.entry)) {
+            self.reader().cache_header(now, mailbox, &message);
+        }
     }
 
     /// Looks up a mailbox that exists and is fully adopted, so that messages may be added to it.

@@ -96,6 +96,8 @@ pub(crate) struct CommitLog {
     named: Option<CheckpointName>,
     /// The highest segment name known to be in use.
     newest: Option<SegmentName>,
+    /// The headers of the segments that this owner began since it last trimmed the journal.
+    headers: Vec<Header>,
     records_since_checkpoint: u64,
     bytes_since_checkpoint: u64,
     segments_since_checkpoint: usize,
@@ -140,6 +142,7 @@ impl CommitLog {
             depends_on: Vec::new(),
             named: found.checkpoint.map(|pin| pin.name),
             newest: found.newest,
+            headers: Vec::new(),
             records_since_checkpoint: found.records_since_checkpoint,
             bytes_since_checkpoint: 0,
             segments_since_checkpoint: found.segments_since_checkpoint,
@@ -389,6 +392,7 @@ impl CommitLog {
                     CommitFailure::NotStored { full: false, what: other.to_string() }
                 }
             })?;
+            self.headers.push(writer.header().clone());
             self.writer = Some(writer);
         }
         self.writer.as_mut().ok_or_else(|| unreachable!("the writer was set above"))
@@ -507,10 +511,11 @@ impl CommitLog {
     /// The two newest checkpoints are kept, with their chains and every record since the older one, so a
     /// corrupt newest checkpoint loses nothing. `keep_for_sites` is true if a peer still lacks some records
     /// (R-JR4).
-    pub(crate) fn trim(&self, now: SystemTime, keep_for_sites: bool) {
+    pub(crate) fn trim(&mut self, now: SystemTime, keep_for_sites: bool) {
         if let Err(error) = self.try_trim(now, keep_for_sites) {
-            tracing::debug!(account = %self.account, error, "cannot trim the journal; old segments are kept");
+            tracing::debug!(account = %self.account, %error, "cannot trim the journal; old segments are kept");
         }
+        self.headers.drain(..self.headers.len().saturating_sub(1));
     }
 
     fn journal_bytes(&self) -> nfs_compat::Result<u64> {
@@ -520,16 +525,15 @@ impl CommitLog {
         entries.iter().map(length).sum()
     }
 
-    fn try_trim(&self, now: SystemTime, keep_for_sites: bool) -> Result<(), String> {
-        let Some(mark) = self.mark else { return Ok(()) };
-        let Some(newest) = self.checkpoint else { return Ok(()) };
+    fn try_trim(&self, now: SystemTime, keep_for_sites: bool) -> nfs_compat::Result<()> {
+        let is_committed = |header: &&Header| self.mark.is_some_and(|mark| mark.name() == header.name);
+        let Some(last) = self.headers.last().filter(is_committed) else { return Ok(()) };
+        let Some(newest) = last.checkpoint else { return Ok(()) };
 
         let fs = &*self.fs;
-        let names =
-            journal::trim::checkpoint_names(fs, &self.checkpoints).map_err(|error| error.to_string())?;
+        let names = journal::trim::checkpoint_names(fs, &self.checkpoints)?;
         let spare = names.iter().map(|name| name.lsn).filter(|lsn| *lsn < newest.name.lsn).max();
-        let keeps =
-            keep_for_sites && self.journal_bytes().map_err(|error| error.to_string())? < PEER_RETENTION_BYTES;
+        let keeps = keep_for_sites && self.journal_bytes()? < PEER_RETENTION_BYTES;
         let spare = spare.unwrap_or(0);
         let passed_lsn = if keeps { 0 } else { spare };
 
@@ -538,14 +542,13 @@ impl CommitLog {
         let kept_since = before(PEER_RETENTION);
         let retention = journal::trim::Retention { passed_lsn, spare_lsn: spare, kept_since, orphans_before };
 
-        let journal = &self.journal;
-        let checkpoints = &self.checkpoints;
-        let plan = journal::trim::plan(fs, journal, checkpoints, self.account, &mark, &retention);
-        let mut plan = plan.map_err(|error| error.to_string())?;
-        plan.checkpoints.retain(|name| name.lsn < spare);
-        let staying = names.iter().filter(|name| name.lsn >= spare);
-        self.keep_chain_bases(staying, &mut plan.checkpoints).map_err(|error| error.to_string())?;
-        journal::trim::remove(fs, journal, checkpoints, &plan).map_err(|error| error.to_string())
+        let segments = journal::trim::obsolete_segments(fs, &self.journal, last, &self.headers, &retention)?;
+        let (mut checkpoints, staying): (Vec<_>, Vec<_>) =
+            names.into_iter().partition(|name| name.lsn < spare);
+        self.keep_chain_bases(staying.iter(), &mut checkpoints)?;
+
+        let plan = journal::trim::Plan { segments, checkpoints };
+        journal::trim::remove(fs, &self.journal, &self.checkpoints, &plan)
     }
 
     /// Drops from `going` the checkpoints that remaining increments depend on, and removes the `.twin` copies

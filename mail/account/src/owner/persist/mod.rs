@@ -4,6 +4,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod clean_close;
 pub(crate) mod commit;
 mod copied_folders;
+mod missing_files;
 pub(crate) mod rescan;
 pub(crate) mod rest;
 pub(crate) mod scan_state;

@@ -3,12 +3,6 @@
 //! Invariants:
 //! - An externally delivered file becomes a message exactly once. It keeps its UID from `dovecot-uidlist` if
 //!   that is above all known UIDs, and otherwise gets the next one.
-//! - A missing file causes an expunge only after a second listing. It never does while the body is still to
-//!   be placed or is in the hold, which only Roost writes to.
-//! - It also causes no expunge if the volume was rolled back and lacks committed records, or if so many files
-//!   are missing that a file system fault is likelier ([`crate::owner::recovery::missing_bodies`]).
-//! - On a shared volume, a file that a stale owner may have moved is first searched for everywhere
-//!   ([`crate::owner::persist::stale_renames`]).
 //! - A rename that a power failure undid is not an external change ([`crate::owner::state::writeback_queue`]). A retired file that is
 //!   present at the first scan after opening is retired again. A file that appears later is a new message,
 //!   whatever its name.
@@ -27,10 +21,9 @@ use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::ops::append::{new_message_id, refused_by_disk};
-use crate::owner::persist::commit::CommitFailure;
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
 use crate::owner::replica::first_use::CreationTiming;
-use crate::owner::state::writeback_queue::{FileInMailbox, FlagState, PendingPlacement};
+use crate::owner::state::writeback_queue::{FileInMailbox, FlagState};
 use crate::reader::parallel;
 use crate::snapshot::{MailboxView, MessageView};
 
@@ -144,6 +137,7 @@ impl Owner {
     }
 
     pub(crate) fn rescan_all(&mut self, now: Now, thorough: bool) -> Result<(), Refused> {
+        self.adopt_all_waiting(now);
         self.discover(now)?;
         if self.adoption.subscriptions_unreadable {
             self.try_adopt_subscriptions(now);
@@ -259,9 +253,10 @@ impl Owner {
         Ok(all)
     }
 
-    /// Whether the journal has this mailbox with all its messages.
+    /// Whether the journal has this mailbox with all its messages, or they wait until they are needed.
     fn is_known(&self, id: MailboxId) -> bool {
-        self.image.state.mailbox(id).is_some() && !self.is_adopting(id)
+        self.image.state.mailbox(id).is_some()
+            && (!self.is_adopting(id) || self.adoption.waiting.contains(id))
     }
 
     /// Whether the message's file should be in its mailbox directory now.
@@ -402,7 +397,10 @@ impl Owner {
         let mut neighbour: Option<ExternalUidList> = None;
         let examined = {
             let format = &*self.setup.format;
-            parallel::map(&new, 0, |(file, _)| format.examine(id, &file.base))
+            let waiting = &self.adoption.waiting;
+            let examine =
+                |base: &str| waiting.examined(id, base).map_or_else(|| format.examine(id, base), Ok);
+            parallel::map(&new, 0, |(file, _)| examine(&file.base))
         };
         for ((file, own), examined) in new.into_iter().zip(examined) {
             let examined = match examined {
@@ -664,111 +662,6 @@ impl Owner {
         // This dot precedes every site's first incarnation, so no version vector ever covers it.
         let nobodys = Dot::unpack(1);
         Ok(EntryId::new(nobodys, u64::from_le_bytes(random)))
-    }
-}
-
-/// Messages whose files are missing.
-impl Owner {
-    pub(crate) fn handle_missing_files(
-        &mut self,
-        now: Now,
-        id: MailboxId,
-        missing: Vec<MessageView>,
-    ) -> Result<(), Refused> {
-        let format = Arc::clone(&self.setup.format);
-        let again = format.list(id).map_err(|error| refused_by_disk(&error))?;
-        let seen: HashSet<&str> = again.iter().map(|base| &**base).collect();
-        if self.is_deletion_ongoing(now, id, &missing, &seen) {
-            return Ok(());
-        }
-
-        let missing = self.confirm_missing(now, id, missing, &seen)?;
-        if missing.is_empty() {
-            return Ok(());
-        }
-
-        self.check_volume()?;
-        let missing = self.classify_missing(now, id, missing)?;
-        if missing.is_empty() {
-            return Ok(());
-        }
-
-        self.protect_vanished(now, id, &missing)?;
-        self.report_removed_files(id, &missing);
-        // A power failure can also undo another program's removal.
-        self.image.writeback.unsynced.insert(id);
-        let stamp: Stamp = self.stamp(now);
-        let entries: Vec<_> = missing.iter().map(|message| message.entry).collect();
-        self.issue_expunge(stamp, &entries);
-        self.scan.removed_externally = true;
-
-        // The files are gone, so there is nothing to retire.
-        self.image
-            .writeback
-            .retire
-            .retain(|departed| departed.mailbox != id || seen.contains(&*departed.base));
-        Ok(())
-    }
-
-    /// Stops the owner if a shared volume lacks committed records. The volume was then rolled back, so
-    /// missing files are not removals. The next owner reports the loss.
-    pub(crate) fn check_volume(&mut self) -> Result<(), Refused> {
-        if self.is_shared()
-            && let Some(what) = self.log.reread_error()
-        {
-            self.stop(&CommitFailure::NotStored { full: false, what });
-        }
-        self.check_healthy()
-    }
-
-    /// Returns the messages that are still missing after a second listing and a search of all other
-    /// locations.
-    fn confirm_missing(
-        &mut self,
-        now: Now,
-        id: MailboxId,
-        mut missing: Vec<MessageView>,
-        seen: &HashSet<&str>,
-    ) -> Result<Vec<MessageView>, Refused> {
-        #[cfg(feature = "seeded-bugs")]
-        if store::seeded::trusts_listings() {
-            return Ok(missing);
-        }
-
-        missing.retain(|message| !seen.contains(&*message.base) && self.expects_file(message));
-        let held = self.restore_from_hold(id, &missing).map_err(|error| refused_by_disk(&error))?;
-        missing.retain(|message| !held.contains(&*message.base));
-        self.recover_misplaced(id, &mut missing).map_err(|error| refused_by_disk(&error))?;
-        self.retain_long_missing(now, id, &mut missing);
-
-        if !missing.is_empty() && self.is_shared() {
-            let there = self.setup.format.list_uncached(id).map_err(|error| refused_by_disk(&error))?;
-            let there: HashSet<_> = there.into_iter().collect();
-            missing.retain(|message| !there.contains(&*message.base));
-        }
-        Ok(missing)
-    }
-
-    /// Queues the placement of live messages whose bodies are in the hold, and returns their base names. Only
-    /// Roost writes there, so a power failure must have undone the rename out of it.
-    fn restore_from_hold(
-        &mut self,
-        id: MailboxId,
-        missing: &[MessageView],
-    ) -> nfs_compat::Result<HashSet<Arc<str>>> {
-        // A file restored by hand can be a new message under a removed message's name.
-        let is_its_name =
-            |message: &&MessageView| entry_in(&message.base).is_none_or(|entry| entry == message.entry);
-        let own: Vec<_> = missing.iter().filter(is_its_name).collect();
-        let bases = own.iter().map(|message| message.base.shared()).collect();
-        let held = self.setup.format.in_hold(&bases)?;
-
-        for message in own.into_iter().filter(|message| held.contains(&*message.base)) {
-            let base = message.base.shared();
-            let placing = PendingPlacement { mailbox: id, base, from: Vec::new(), attempts: 0 };
-            self.image.writeback.place.insert(message.entry, placing);
-        }
-        Ok(held)
     }
 }
 

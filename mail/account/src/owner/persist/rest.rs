@@ -135,7 +135,10 @@ impl Owner {
     /// Flushes all write-back before the owner is dropped. If this is skipped, the next owner does the work.
     pub fn close(&mut self, now: Now) {
         self.report_cache_damage();
-        self.repair_journal(now);
+        // A segment without records has nothing to read again, so its length is enough.
+        if self.log.records_since_checkpoint() > 0 || self.log.is_cut_short() {
+            self.repair_journal(now);
+        }
         if self.is_healthy()
             && !self.has_pending()
             && let Err(refused) = self.write_back(now, self.is_worth_a_checkpoint())

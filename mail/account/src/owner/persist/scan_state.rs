@@ -1,5 +1,5 @@
 //! The file in which an owner leaves what it knows about the store: the times of a Maildir's directories, the ends of
-//! its UID lists, and when to sweep. With it, opening an account does not depend on the number of its mailboxes.
+//! its UID lists or of an mdbox's current file, and when to sweep. With it, opening an account does not depend on the number of its mailboxes.
 //!
 //! Invariants:
 //! - The file applies only at the journal mark that it names. If it is missing, torn or outdated, as after an unclean
@@ -11,10 +11,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bincode::Options;
 use model::MailboxId;
 use serde::{Deserialize, Serialize};
+use store::format::dbox::WriterState;
 use store::format::maildir::{DirectoryTimes, RootTime};
 
 use crate::owner::Owner;
@@ -24,7 +26,7 @@ use crate::owner::state::options;
 use crate::owner::state::paging::SPILLED_MESSAGES_MIN;
 use crate::owner::state::writeback_queue::ListEnd;
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const FILE: &str = "scanned";
 const BYTES_MAX: u64 = 256 << 20;
 
@@ -38,6 +40,7 @@ pub(crate) struct ScanState {
     recent: BTreeMap<MailboxId, u32>,
     root: Option<RootTime>,
     directories: DirectoryTimes,
+    writer: WriterState,
 }
 
 /// The times of the mailboxes, which apply once their directories are known.
@@ -86,6 +89,7 @@ impl Owner {
     }
 
     fn scan_state(&mut self) -> Option<ScanState> {
+        let dbox = Arc::clone(&self.setup.format).into_dbox();
         let mut state = ScanState {
             version: VERSION,
             mark: stored_mark(&self.log.mark()?),
@@ -94,6 +98,7 @@ impl Owner {
             recent: self.image.view_builder.recents(),
             root: None,
             directories: DirectoryTimes::default(),
+            writer: dbox.map(|dbox| dbox.writer_state()).unwrap_or_default(),
         };
         if !self.image.writeback.is_placed() || self.has_pending() || self.scan.vanished.has_recreated() {
             return Some(state);
@@ -120,6 +125,7 @@ impl Owner {
 
         self.rest.scan_state_hash = Some(hash);
         self.timers.sweep.times = state.sweep;
+        self.scan.saved_writer = state.writer;
         self.image.writeback.list_ends = state.list_ends;
         self.scan.saved_times = Some(PendingTimes { mark, directories: state.directories });
         for (mailbox, uid) in state.recent {
@@ -141,6 +147,15 @@ impl Owner {
             && let Some(maildir) = self.setup.format.maildir()
         {
             maildir.resume(directories);
+        }
+    }
+
+    /// Appends new mail to the previous owner's mdbox file, if that had the same epoch. Call it before the first
+    /// request, and only if nothing can still use that owner's [`Reader`](crate::Reader).
+    pub fn continue_files(&mut self) {
+        let saved = std::mem::take(&mut self.scan.saved_writer);
+        if let Some(dbox) = Arc::clone(&self.setup.format).into_dbox() {
+            dbox.resume_writer(saved);
         }
     }
 

@@ -76,6 +76,9 @@ impl Owner {
             self.log_failure("cannot assign UIDs to messages from another site", &refused);
         }
         self.check_read_failures(now);
+        if !self.has_pending() {
+            self.adopt_in_background(now);
+        }
         self.autoexpunge(now);
         if self.has_pending() {
             self.finish_batch(now, Vec::new());
@@ -142,6 +145,7 @@ impl Owner {
             self.next_eviction(),
             self.next_autoexpunge(),
             self.next_page_fetch(),
+            self.next_adoption_step(),
         ]
         .into_iter()
         .flatten()
@@ -495,6 +499,10 @@ impl Owner {
         let stale: Vec<_> = self.image.writeback.lists.iter().copied().collect();
         let mut guids = None;
         for id in stale {
+            // The previous server's list still has UIDs that the journal lacks.
+            if self.is_adopting(id) {
+                continue;
+            }
             if self.mailbox_exists(id)
                 && let Some(view) = self.image.view_builder.view(&self.image.state, id)
             {

@@ -338,3 +338,42 @@ fn an_owner_sweeps_all_folders_daily_and_after_an_unclean_end() {
     account.advance(DAY_S);
     assert!(sweeps(&mut account));
 }
+
+#[test]
+fn only_an_owner_of_the_same_epoch_continues_an_mdbox_file() {
+    for (same_epoch, is_continued, files) in [(true, true, 1), (true, false, 2), (false, true, 2)] {
+        let mut account = Account::new(StoreKind::Mdbox, 70);
+        account.owner.close(account.world.now);
+        account.world.epoch -= u32::from(same_epoch);
+        account.owner = account.world.open();
+        if is_continued {
+            account.owner.continue_files();
+        }
+
+        account.deliver("second");
+        assert_eq!(account.files("mdbox/storage").len(), files);
+        account.world.sim.crash(1);
+        assert_eq!(picture(&account.world.open()).texts("INBOX"), [(1, "first"), (2, "second")]);
+    }
+}
+
+#[test]
+fn a_delivery_to_a_closed_account_stays_within_its_calls() {
+    for (kind, calls_max) in [(StoreKind::Maildir, 67), (StoreKind::Mdbox, 70)] {
+        let mut account = Account::new(kind, 9);
+        let mut calls = Vec::new();
+        for _ in 0..4 {
+            account.advance(2 * 3600);
+            account.owner.close(account.world.now);
+            calls = account.trace(|account| {
+                account.owner = account.world.open();
+                account.owner.continue_files();
+                account.deliver("more");
+                account.owner.close(account.world.now);
+            });
+        }
+        assert!(calls.len() <= calls_max, "{} {calls:#?}", calls.len());
+        assert_eq!(account.files(".roost/c").len(), 2);
+        assert_eq!(account.files(".roost/j").len(), 2);
+    }
+}

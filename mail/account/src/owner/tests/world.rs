@@ -17,7 +17,7 @@ use crate::api::{AccountResponse, Append, Change, NewMessage, Refused, Reply, Re
 use crate::owner::open::OpenError;
 use crate::owner::ops::auto_create::ConfiguredMailbox;
 use crate::owner::replica::rollback::RollbackState;
-use crate::owner::setup::{NoPeerSites, PeerTopology};
+use crate::owner::setup::{AdoptionTiming, NoPeerSites, PeerTopology};
 use crate::owner::state::paging::PagingOptions;
 use crate::owner::{Limits, Now, Owner, Setup};
 use crate::snapshot::quota::QuotaLimits;
@@ -119,6 +119,7 @@ pub(super) struct World {
     pub(super) epoch: u32,
     pub(super) now: Now,
     pub(super) limits: Limits,
+    pub(super) adoption: AdoptionTiming,
     pub(super) quota: Arc<QuotaLimits>,
     pub(super) configured: Vec<ConfiguredMailbox>,
     pub(super) site: SiteId,
@@ -152,6 +153,7 @@ impl World {
             epoch: 0,
             now: Now { unix_us: START_US },
             limits: Limits::default(),
+            adoption: AdoptionTiming::AtOpen,
             quota: Arc::default(),
             configured: Vec::new(),
             site: SiteId::new(0).unwrap(),
@@ -193,6 +195,7 @@ impl World {
                 witness: Arc::clone(&self.witness) as Arc<dyn Witness>,
             },
             limits: self.limits.clone(),
+            adoption: self.adoption,
             quota: Arc::clone(&self.quota),
             configured: self.configured.clone(),
             cache: None,

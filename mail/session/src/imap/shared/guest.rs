@@ -125,6 +125,7 @@ impl Guest {
             last_own: whole.last_own,
             pending_uids: 0,
             pending_uid_usage: std::collections::BTreeMap::new(),
+            unadopted: whole.unadopted.clone(),
             missing_usage: std::collections::BTreeMap::new(),
             shown: None,
         })

@@ -423,6 +423,7 @@ impl World {
             scripts: Arc::default(),
             pending_uids: 0,
             pending_uid_usage: Default::default(),
+            unadopted: Default::default(),
             missing_usage: Default::default(),
             shown: None,
             last_own: None,

@@ -6,7 +6,7 @@ use model::MailboxId;
 use model::utf7::encode_utf7;
 use nfs_compat::Result;
 
-use super::writer::AppendSource;
+use super::writer::{AppendSource, WriterState};
 use super::{Dbox, reference};
 use crate::body::Body;
 use crate::dovecot::dbox::metadata::DboxMetadata;
@@ -47,6 +47,16 @@ impl Dbox {
             (format!("{}{}{number}", self.storage, self.prefix), offset)
         };
         Ok(reference(file, (offset, stored), &new).base(new.entry))
+    }
+
+    pub fn writer_state(&self) -> WriterState {
+        self.writer.lock().state()
+    }
+
+    /// Continues where the previous owner's writer ended. No move to the alternative storage may still use that
+    /// owner's store.
+    pub fn resume_writer(&self, state: WriterState) {
+        self.writer.lock().resume(state);
     }
 
     fn metadata(&self, mailbox: MailboxId, new: &NewBody, stored: u64, received: i64) -> Vec<u8> {

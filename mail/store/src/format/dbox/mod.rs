@@ -64,6 +64,7 @@ mod writer;
 pub use commit_marker::CommittedOps;
 pub use purge::Freed;
 pub use tiers::is_unmounted;
+pub use writer::WriterState;
 
 /// The directory of message files in the store's root.
 const STORAGE: &str = "storage";

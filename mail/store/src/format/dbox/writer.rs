@@ -6,7 +6,8 @@
 //! - File numbers are timestamps, so a number is not reused after its file is purged.
 //! - A file is abandoned after a failed write or sync (L-FS2), or if another program has removed, truncated
 //!   or extended it.
-//! - A file whose descriptor was released is reopened for the next message, unless it was purged or moved.
+//! - A file whose descriptor was released is reopened for the next message, unless it was purged or moved. The
+//!   next owner with the same epoch may do that too ([`WriterState`]).
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 use model::Epoch;
 use nfs_compat::{Error, File, Fs, Result};
+use serde::{Deserialize, Serialize};
 
 use crate::body::Body;
 use crate::dovecot::dbox::{HEADER_BYTES, header, read_at};
@@ -107,13 +109,27 @@ pub(super) struct Writer {
     temporary: u32,
     number: u32,
     open: Option<CurrentDboxFile>,
-    /// The length of file `number`, while its descriptor is released.
-    released_end: Option<u64>,
+    released: Option<ReleasedFile>,
     unsynced: Vec<Arc<dyn File>>,
     /// True if the storage directory itself is known to be durable.
     has_directory: bool,
     /// True if the directory has unsynced changes.
     pub(super) has_new_names: bool,
+}
+
+/// A fully synced file whose descriptor is closed.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct ReleasedFile {
+    epoch: Epoch,
+    number: u32,
+    end: u64,
+}
+
+/// What a writer leaves for the account's next owner.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct WriterState {
+    released: Option<ReleasedFile>,
+    has_directory: bool,
 }
 
 struct CurrentDboxFile {
@@ -137,7 +153,7 @@ impl Writer {
             temporary: 0,
             number: 0,
             open: None,
-            released_end: None,
+            released: None,
             unsynced: Vec::new(),
             has_directory: false,
             has_new_names: false,
@@ -156,14 +172,15 @@ impl Writer {
     /// Stops appending to file `number`.
     pub(super) fn close(&mut self, number: u32) {
         if self.number == number {
-            self.end_file();
+            self.open = None;
         }
+        self.released.take_if(|released| released.number == number);
     }
 
     /// Makes the next message start a new file.
     pub(super) fn end_file(&mut self) {
         self.open = None;
-        self.released_end = None;
+        self.released = None;
     }
 
     /// Closes the descriptor until the next message. A file with unsynced messages is not continued.
@@ -171,14 +188,31 @@ impl Writer {
         if let Some(open) = self.open.take()
             && self.unsynced.is_empty()
         {
-            self.released_end = Some(open.end);
+            self.released = Some(ReleasedFile { epoch: self.epoch, number: self.number, end: open.end });
         }
     }
 
     /// Returns `None` if the file has no room for `length` more bytes, or cannot be opened.
     fn reopen(&mut self, length: u64) -> Option<CurrentDboxFile> {
-        let end = self.released_end.take().filter(|end| end + length <= self.size_limit)?;
-        Some(CurrentDboxFile { file: self.fs.open_write(&self.path(self.number)).ok()?.into(), end })
+        let ReleasedFile { epoch, number, end } = self.released.take()?;
+        if epoch != self.epoch || end + length > self.size_limit {
+            return None;
+        }
+
+        self.number = number;
+        Some(CurrentDboxFile { file: self.fs.open_write(&self.path(number)).ok()?.into(), end })
+    }
+
+    pub(super) fn state(&self) -> WriterState {
+        WriterState { released: self.released, has_directory: self.has_directory }
+    }
+
+    /// Does nothing if this writer has begun a file of its own.
+    pub(super) fn resume(&mut self, state: WriterState) {
+        if self.number == 0 {
+            self.released = state.released;
+            self.has_directory |= state.has_directory;
+        }
     }
 
     /// Appends a message. Returns the file number and the offset of the body.

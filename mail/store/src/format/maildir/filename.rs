@@ -100,6 +100,12 @@ pub fn named_size(base: &str) -> Option<u64> {
     sizes(base).0
 }
 
+/// Returns the size that a base states for quota: `,W=`, or else `,S=`.
+pub fn named_wire_size(base: &str) -> Option<u64> {
+    let (size, wire_size) = sizes(base);
+    wire_size.or(size)
+}
+
 /// Generates a base: a readable timestamp, then the entry id and epoch, which make it unique (L-FN1).
 pub(super) fn own_base(new: NewBody) -> String {
     let NewBody { entry, epoch, unix_us, size, wire_size } = new;

@@ -47,7 +47,7 @@ mod placement;
 mod repair;
 mod saved_times;
 
-pub use filename::{arrival_order, base_epoch, named_size};
+pub use filename::{arrival_order, base_epoch, named_size, named_wire_size};
 pub use layout::path as directory_of;
 pub use lists::UidlistLine;
 pub use saved_times::{DirectoryTimes, RootTime};

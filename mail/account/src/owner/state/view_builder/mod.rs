@@ -67,6 +67,8 @@ pub(crate) struct ViewBuilder {
     used_bytes: u64,
     messages: u64,
     pub(crate) pending: PendingMessages,
+    /// The estimated usage of the folders whose messages are [not read yet](crate::owner::migrate::on_demand).
+    pub(crate) unadopted: BTreeMap<MailboxId, QuotaAmount>,
     /// Passed on to each snapshot.
     pub(crate) quota: Arc<QuotaLimits>,
 }
@@ -126,6 +128,7 @@ impl ViewBuilder {
             used_bytes: 0,
             messages: 0,
             pending: PendingMessages::default(),
+            unadopted: BTreeMap::new(),
             quota: Arc::default(),
         }
     }
@@ -147,11 +150,7 @@ impl ViewBuilder {
             builder.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), reported, &mut shown);
         }
 
-        // Inserting in order fills the pages completely.
-        shown.sort_unstable();
-        for (entry, place) in shown {
-            builder.shown.set(entry, Some(place));
-        }
+        builder.shown = VisibleIndex::of(shown);
         builder.pending.returned.clear();
         builder
     }
@@ -642,16 +641,18 @@ impl ViewBuilder {
         known.is_some_and(|known| known < uid)
     }
 
-    /// Total usage, including messages that wait for a UID.
+    /// Total usage, including messages that wait for a UID or for their adoption.
     pub(crate) fn used(&self) -> QuotaAmount {
-        QuotaAmount { bytes: self.used_bytes, messages: self.messages }.plus(self.pending.without_uid.total())
+        let shown = QuotaAmount { bytes: self.used_bytes, messages: self.messages };
+        self.unadopted.values().copied().fold(shown.plus(self.pending.without_uid.total()), QuotaAmount::plus)
     }
 
-    /// One mailbox's usage, including messages that wait for a UID.
+    /// One mailbox's part of [`Self::used`].
     pub(crate) fn used_in(&mut self, state: &AccountState, mailbox: MailboxId) -> QuotaAmount {
         let shown = self.view(state, mailbox);
         let shown = shown.map(|view| QuotaAmount { bytes: view.size_bytes, messages: u64::from(view.len()) });
-        shown.unwrap_or_default().plus(self.pending.without_uid.in_mailbox(mailbox))
+        let unadopted = self.unadopted.get(&mailbox).copied().unwrap_or_default();
+        shown.unwrap_or_default().plus(self.pending.without_uid.in_mailbox(mailbox)).plus(unadopted)
     }
 }
 

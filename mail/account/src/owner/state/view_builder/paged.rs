@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use model::paged::{self, PagedMap};
+use model::paged::{self, MapBuilder, PagedMap};
 use model::spill::{Pageable, Spill};
 use model::{AccountState, EntryId, MailboxId, Uid};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,20 @@ use crate::snapshot::{MailboxView, Vanished};
 #[derive(Default)]
 pub(super) struct VisibleIndex(PagedMap<{ EntryId::BYTES }>);
 
+fn encoded_place((mailbox, uid): (MailboxId, Uid)) -> Vec<u8> {
+    [&mailbox.as_bytes()[..], &uid.get().to_le_bytes()].concat()
+}
+
 impl VisibleIndex {
+    pub(super) fn of(mut places: Vec<(EntryId, (MailboxId, Uid))>) -> Self {
+        places.sort_unstable();
+        let mut map = MapBuilder::default();
+        for (entry, place) in places {
+            map.insert(*entry.as_bytes(), &encoded_place(place));
+        }
+        Self(map.finish())
+    }
+
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -30,10 +43,7 @@ impl VisibleIndex {
 
     pub(super) fn set(&mut self, entry: EntryId, place: Option<(MailboxId, Uid)>) {
         match place {
-            Some((mailbox, uid)) => {
-                self.0
-                    .insert(*entry.as_bytes(), &[&mailbox.as_bytes()[..], &uid.get().to_le_bytes()].concat());
-            }
+            Some(place) => self.0.insert(*entry.as_bytes(), &encoded_place(place)),
             None => self.0.remove(entry.as_bytes()),
         }
     }

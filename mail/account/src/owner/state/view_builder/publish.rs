@@ -121,6 +121,7 @@ impl ViewBuilder {
             last_own: state.version().last_of(state.clock().site()),
             pending_uids: self.pending.without_uid.len(),
             pending_uid_usage: self.pending.without_uid.amounts().clone(),
+            unadopted: self.unadopted.clone(),
             missing_usage: self.usage_of(&self.pending.lost),
             shown: self
                 .pending

@@ -2,6 +2,7 @@
 //!
 //! An edge has no mail volume, user database, vote or state. Its certificate only lets it submit credentials.
 
+mod link;
 mod nodes;
 mod relay;
 mod session;

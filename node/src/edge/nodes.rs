@@ -3,6 +3,7 @@
 //! The owner is only a hint. A node that gets another node's session proxies it there.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use rpc::tls::NodeTls;
 use tokio::sync::Notify;
 
 use super::Edge;
+use super::link::SpareConnections;
 use crate::frontend::edge_protocol::{EdgeRequest, NODE_LOST_AFTER, NodeOffer, receive, send};
 use crate::time;
 
@@ -38,6 +40,14 @@ pub(super) struct FullNode {
     /// `None` while the node does not answer.
     is_ready: Mutex<Option<bool>>,
     pub(super) lost: Notify,
+    pub(super) spare: SpareConnections,
+    reuses_connections: AtomicBool,
+}
+
+impl FullNode {
+    pub(super) fn reuses_connections(&self) -> bool {
+        self.reuses_connections.load(Ordering::Relaxed)
+    }
 }
 
 impl FullNodes {
@@ -66,6 +76,8 @@ pub(super) fn follow(edge: &Arc<Edge>, tls: &NodeTls, members: &[config::Member]
             dialer: EdgeDialer::new(tls, member.id, member.peer.clone())?,
             is_ready: Mutex::default(),
             lost: Notify::new(),
+            spare: SpareConnections::default(),
+            reuses_connections: AtomicBool::new(false),
         });
         tokio::spawn(watch(Arc::clone(edge), Arc::downgrade(&node)));
         all.push(node);
@@ -93,6 +105,14 @@ async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
             .flatten();
 
         *node.is_ready.lock() = reply.as_ref().ok().map(|(_, offer)| offer.is_ready);
+        let reuses_connections = reply.as_ref().is_ok_and(|(_, offer)| offer.reuses_connections);
+        node.reuses_connections.store(reuses_connections, Ordering::Relaxed);
+        if reuses_connections {
+            node.spare.close_old();
+        } else {
+            node.spare.close_all();
+        }
+
         match reply {
             Ok((stream, offer)) => {
                 link = Some(stream);

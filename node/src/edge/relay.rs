@@ -2,13 +2,14 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
 use session::CloseReason;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::session::NodeLink;
+use super::link::NodeLink;
 use crate::frontend::connection::stopped;
 use crate::frontend::listener::ListenerContext;
 use crate::frontend::proxy::{BrokenSide, ProxyFlow};
@@ -17,10 +18,12 @@ use crate::frontend::stream::Stream;
 /// `unread` is what the client has sent after its login command.
 pub(super) async fn run(
     client: &mut Stream,
-    NodeLink { node, mut stream }: NodeLink,
+    mut link: NodeLink,
     unread: Bytes,
     listeners: &ListenerContext,
 ) -> CloseReason {
+    let node = Arc::clone(&link.node);
+    let mut stream = link.stream();
     let mut up = ProxyFlow { pending: unread, ..ProxyFlow::default() };
     let mut down = ProxyFlow::default();
     let mut stopping = listeners.stopping.clone();
@@ -56,7 +59,9 @@ pub(super) async fn run(
         }
     };
 
-    drop(stream);
-    let _ = tokio::time::timeout(listeners.output_stall, client.shutdown()).await;
+    // Boxed, because every session has a place for this future.
+    let end =
+        async { tokio::join!(link.end(), tokio::time::timeout(listeners.output_stall, client.shutdown())) };
+    let _ = Box::pin(end).await;
     closing
 }

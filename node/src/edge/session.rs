@@ -1,41 +1,24 @@
 //! Runs a client's session on the edge until a full node has accepted its credentials.
 
 use std::io;
-use std::sync::Arc;
 
 use auth::mechanism::{SaslMachine, SaslStep};
 use auth::{LoginContext, Mechanism};
 use bytes::Bytes;
-use rpc::peer::PeerTransport;
 use session::{
     AuthReply, AuthRequest, BackendReply, BackendRequest, CloseReason, Connection, Input, LoginFailed,
     Output, PendingLogin, RemoteLogin, Session,
 };
 use tokio::io::AsyncWriteExt;
 
-use super::nodes::FullNode;
+use super::link::NodeLink;
 use super::{Edge, relay};
 use crate::cluster::sessions::SessionRegistration;
 use crate::frontend::connection::{broken, read_into, sleep_until, stopped};
-use crate::frontend::edge_protocol::{Credentials, EdgeClient, EdgeRequest, LoginReply, receive, send};
+use crate::frontend::edge_protocol::{Credentials, EdgeClient, EdgeRequest, LoginReply};
 use crate::frontend::listener::{ClientHandler, ListenerContext, Protocol, connection};
 use crate::frontend::stream::Stream;
 use crate::time;
-
-pub(super) struct NodeLink {
-    pub(super) node: Arc<FullNode>,
-    pub(super) stream: Box<dyn PeerTransport>,
-}
-
-impl NodeLink {
-    async fn request(&mut self, request: &EdgeRequest) -> io::Result<LoginReply> {
-        send(&mut self.stream, request).await?;
-        tokio::select! {
-            reply = receive(&mut self.stream) => reply,
-            () = self.node.lost.notified() => Err(io::ErrorKind::TimedOut.into()),
-        }
-    }
-}
 
 struct EdgeLogin<'a> {
     edge: &'a Edge,
@@ -268,19 +251,17 @@ impl EdgeLogin<'_> {
             credentials,
         );
 
-        let mut reply = Err(io::ErrorKind::NotConnected.into());
+        self.link = None;
+        let mut failure = io::ErrorKind::NotConnected.into();
         for node in self.edge.nodes.candidates(user) {
-            reply = async {
-                self.link
-                    .insert(NodeLink { stream: node.dialer.connect().await?, node })
-                    .request(&request)
-                    .await
-            }
-            .await;
-            if reply.is_ok() {
-                break;
+            match NodeLink::log_in(node, &request).await {
+                Ok((link, reply)) => {
+                    self.link = Some(link);
+                    return Ok(reply);
+                }
+                Err(error) => failure = error,
             }
         }
-        reply
+        Err(failure)
     }
 }

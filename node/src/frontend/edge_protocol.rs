@@ -1,6 +1,7 @@
 //! The messages between an edge and a full node: JSON, each after its length in four bytes.
 //!
-//! A connection carries either status polls or one login attempt. After `Opened`, it carries the client's own bytes.
+//! A connection carries status polls, one session, or one session after another. A session begins with a login attempt,
+//! and carries the client's own bytes after `Opened`.
 //! No message names an account: the node derives the user from the credentials.
 
 use std::io;
@@ -30,6 +31,8 @@ pub enum EdgeRequest {
     Open {
         tag: Option<String>,
     },
+    /// The rest of the connection is a series of sessions, in the frames of `edge_connection`. It has no reply.
+    Sessions,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -68,6 +71,9 @@ pub struct NodeOffer {
     pub version: u64,
     /// The owner of each bucket in hexadecimal, or 0 for none. Empty unless it was requested.
     pub owners: String,
+    /// Whether the node knows [`EdgeRequest::Sessions`].
+    #[serde(default)]
+    pub reuses_connections: bool,
 }
 
 #[derive(Serialize, Deserialize)]

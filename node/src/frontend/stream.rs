@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use rpc::peer::PeerTransport;
 use rpc::relay::Pipe;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -24,10 +25,15 @@ pub enum Stream {
     /// Proxied between two nodes.
     Proxied(Box<Pipe>),
     /// Relayed by an edge.
-    Edge(Box<rpc::peer::PeerStream>),
+    Edge(Box<dyn EdgeTransport>),
     /// An in-process pipe for a shared-mailbox session (`shared_mailbox`).
     InProcess(DuplexStream),
 }
+
+/// A connection from an edge, or one session on it.
+pub trait EdgeTransport: PeerTransport + Sync {}
+
+impl<T: PeerTransport + Sync> EdgeTransport for T {}
 
 impl Stream {
     /// Starts compression. `unread` is compressed input that has been read already.

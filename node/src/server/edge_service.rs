@@ -9,6 +9,7 @@ use rpc::peer::PeerStream;
 use super::NodeContext;
 use crate::cluster::departures::any_account;
 use crate::frontend::clients::Frontend;
+use crate::frontend::edge_connection::{EdgeConnection, LentConnection, UNUSED_MAX};
 use crate::frontend::edge_protocol::{EdgeRequest, NODE_LOST_AFTER, NodeOffer, receive, send};
 use crate::frontend::stream::Stream;
 
@@ -24,12 +25,12 @@ impl EdgeService {
         if edge.home_site() != self.node.config.cluster.site {
             return tracing::warn!(%edge, "refused an edge of another site");
         }
-        if let Err(error) = self.answer(edge.node, Stream::Edge(Box::new(stream))).await {
+        if let Err(error) = self.answer(edge.node, stream).await {
             tracing::debug!(%edge, %error, "an edge's connection ended");
         }
     }
 
-    async fn answer(&self, id: u8, mut stream: Stream) -> io::Result<()> {
+    async fn answer(&self, id: u8, mut stream: PeerStream) -> io::Result<()> {
         loop {
             match tokio::time::timeout(NODE_LOST_AFTER, receive(&mut stream)).await?? {
                 EdgeRequest::Status { edge, wants_owners } => {
@@ -37,12 +38,31 @@ impl EdgeService {
                     send(&mut stream, &self.offer(wants_owners)).await?;
                 }
                 EdgeRequest::Login(client, credentials) => {
-                    return self.front.serve_edge_client(stream, client, credentials).await;
+                    return self
+                        .front
+                        .serve_edge_client(Stream::Edge(Box::new(stream)), client, credentials)
+                        .await;
+                }
+                EdgeRequest::Sessions => {
+                    return self.serve_sessions(EdgeConnection::new(Box::new(stream))).await;
                 }
                 EdgeRequest::SaslResponse(_) | EdgeRequest::Open { .. } => {
                     return Err(io::Error::other("it did not start with credentials"));
                 }
             }
+        }
+    }
+
+    async fn serve_sessions(&self, mut connection: EdgeConnection) -> io::Result<()> {
+        loop {
+            let request = tokio::time::timeout(2 * UNUSED_MAX, receive(&mut connection)).await??;
+            let EdgeRequest::Login(client, credentials) = request else {
+                return Err(io::Error::other("a session did not start with credentials"));
+            };
+
+            let lent = LentConnection::new(connection);
+            self.front.serve_edge_client(Stream::Edge(Box::new(lent.clone())), client, credentials).await?;
+            connection = tokio::time::timeout(2 * UNUSED_MAX, lent.take_back()?.end_session()).await??;
         }
     }
 
@@ -62,6 +82,7 @@ impl EdgeService {
             default_realm: config.auth.default_realm.clone(),
             version: services.router.current_version(),
             owners: hex::encode(owners),
+            reuses_connections: true,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The demo's edge: sessions through it, and what its process and its certificate cannot do.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -57,6 +58,41 @@ fn clients_use_the_edge_through_handovers_and_the_loss_of_a_node() {
     eventually("a login", || {
         connect().command(&format!("a LOGIN {user} {password}"), "a ").contains("a OK").then_some(())
     });
+}
+
+/// The sockets that a process has open.
+fn sockets(pid: u64) -> BTreeSet<PathBuf> {
+    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
+    let targets = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
+    targets.filter(|target| target.to_string_lossy().starts_with("socket:")).collect()
+}
+
+#[test]
+fn one_session_after_another_uses_the_same_connections_and_sees_only_its_own_account() {
+    const SESSIONS: usize = 30;
+    let demo = Demo::start(&[]);
+    let pid = demo.value["sites"][0]["edges"][0]["pid"].as_u64().unwrap();
+    let mut seen = sockets(pid);
+    let before = seen.len();
+
+    for number in 0..SESSIONS {
+        let (user, password) = demo.login(number % 2);
+        let mut client = connect_tcp(edge(&demo, "imap").parse().unwrap());
+        client.request(&format!("a LOGIN {user} {password}"), "a OK");
+        let listed = client.command(&format!("b CREATE Of{}-{number}\r\nc LIST \"\" Of*", number % 2), "c ");
+        assert!(listed.contains(&format!("-{number}")) && !listed.contains(&format!("Of{}", 1 - number % 2)));
+        seen.extend(sockets(pid));
+
+        // The commands after LOGOUT must not reach the next session, and half of the clients just hang up.
+        if number % 4 < 2 {
+            client.send_line("d LOGOUT\r\ne CREATE Of0-late\r\nf CREATE Of1-late");
+            client.read_rest();
+        }
+    }
+
+    // Each client has had one socket of its own.
+    let to_nodes = seen.len() - before - SESSIONS;
+    assert!(to_nodes < SESSIONS / 2, "{to_nodes} connections to the nodes");
 }
 
 #[test]

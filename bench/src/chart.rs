@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use crate::results::{Cost, Results, Row};
+use crate::results::{Cost, LoadResult, Results, Row};
 
 const ROW: f64 = 20.0;
 const HEAD: f64 = 50.0;
@@ -25,8 +25,33 @@ const MARKS: [(f64, &str); 7] = [
 const BETTER: &str = "#2a7f62";
 const WORSE: &str = "#c0504d";
 
-pub(crate) fn svg(title: &str, results: &Results, of: fn(&Cost) -> f64) -> Result<String, std::fmt::Error> {
-    let lines = results.loads.iter().map(|load| load.rows.len() + 1).sum::<usize>() as f64;
+/// Bars under one heading.
+pub(crate) struct Group {
+    pub(crate) name: String,
+    /// Follows the figures.
+    pub(crate) unit: &'static str,
+    pub(crate) bars: Vec<Bar>,
+}
+
+pub(crate) struct Bar {
+    pub(crate) name: String,
+    pub(crate) dovecot: f64,
+    pub(crate) roost: f64,
+}
+
+/// One group for each load, with a time in milliseconds.
+pub(crate) fn of_loads(results: &Results, of: fn(&Cost) -> f64) -> Vec<Group> {
+    let bar = |row: &Row| Bar { name: row.step.clone(), dovecot: of(&row.dovecot), roost: of(&row.roost) };
+    let group = |load: &LoadResult| Group {
+        name: load.load.clone(),
+        unit: "ms",
+        bars: load.rows.iter().map(bar).collect(),
+    };
+    results.loads.iter().map(group).collect()
+}
+
+pub(crate) fn svg(title: &str, groups: &[Group]) -> Result<String, std::fmt::Error> {
+    let lines = groups.iter().map(|group| group.bars.len() + 1).sum::<usize>() as f64;
     let (width, height) = (LABEL_WIDTH + AXIS_WIDTH + VALUE_WIDTH, HEAD + lines * ROW + 10.0);
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" font-size=\"12\">\n\
@@ -42,20 +67,20 @@ pub(crate) fn svg(title: &str, results: &Results, of: fn(&Cost) -> f64) -> Resul
         )?;
     }
     let mut y = HEAD;
-    for load in &results.loads {
+    for group in groups {
         y += ROW;
-        writeln!(text, "<text x=\"10\" y=\"{:.0}\" font-weight=\"bold\">{}</text>", y - 5.0, load.load)?;
-        for row in &load.rows {
+        writeln!(text, "<text x=\"10\" y=\"{:.0}\" font-weight=\"bold\">{}</text>", y - 5.0, group.name)?;
+        for one in &group.bars {
             y += ROW;
-            bar(&mut text, row, y, of)?;
+            bar(&mut text, one, y, group.unit)?;
         }
     }
     text.push_str("</svg>\n");
     Ok(text)
 }
 
-fn bar(text: &mut String, row: &Row, y: f64, of: fn(&Cost) -> f64) -> std::fmt::Result {
-    let (theirs, ours) = (of(&row.dovecot), of(&row.roost));
+fn bar(text: &mut String, bar: &Bar, y: f64, unit: &str) -> std::fmt::Result {
+    let Bar { name, dovecot: theirs, roost: ours } = bar;
     let share = ours / theirs.max(1e-6);
     let (from, to) = (x_position(share.min(1.0)), x_position(share.max(1.0)));
     let colour = if share <= 1.0 { BETTER } else { WORSE };
@@ -64,7 +89,7 @@ fn bar(text: &mut String, row: &Row, y: f64, of: fn(&Cost) -> f64) -> std::fmt::
         text,
         "<text x=\"{:.0}\" y=\"{line:.0}\" text-anchor=\"end\">{}</text>",
         LABEL_WIDTH - 10.0,
-        row.step
+        name
     )?;
     writeln!(
         text,
@@ -72,7 +97,7 @@ fn bar(text: &mut String, row: &Row, y: f64, of: fn(&Cost) -> f64) -> std::fmt::
         (to - from).max(1.0),
         ROW - 7.0
     )?;
-    let figures = format!("{ours:.2} of {theirs:.2} ms");
+    let figures = format!("{ours:.2} of {theirs:.2} {unit}");
     writeln!(
         text,
         "<text x=\"{:.0}\" y=\"{line:.0}\" fill=\"#333\">{figures}</text>",

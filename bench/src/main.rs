@@ -131,6 +131,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         println!("{:<18} {}", storage::NAME, storage::ABOUT);
         println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
         println!("{:<18} {}", provider::NAME, provider::ABOUT);
+        println!("{:<18} {}", provider::many_accounts::NAME, provider::many_accounts::ABOUT);
         for axis in &growth::AXES {
             println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
         }
@@ -147,6 +148,13 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if only == isolation::NAME {
         return isolation::measure(Stores::open(&arguments.data)?.path());
     }
+    if only.starts_with(provider::many_accounts::NAME) {
+        return provider::many_accounts::measure(
+            Stores::open(&arguments.data)?.path(),
+            only,
+            arguments.messages,
+        );
+    }
     if only.starts_with(provider::NAME) {
         return provider::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages);
     }
@@ -157,7 +165,11 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         return backup::measure(&Stores::open(&arguments.data)?, arguments.messages);
     }
     if only == life_cycle::NAME {
-        return life_cycle::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
+        return life_cycle::measure(
+            Stores::open(&arguments.data)?.path(),
+            arguments.messages,
+            arguments.out.as_deref(),
+        );
     }
     if only == storage::NAME {
         return storage::measure(Stores::open(&arguments.data)?.path());
@@ -213,16 +225,48 @@ fn write(out: &Path, results: &Results, is_latest: bool) -> anyhow::Result<()> {
     let raw = out.join("results.json");
     let results = results.clone().merged_with(Results::read(&raw)?);
     fs::write(raw, serde_json::to_string_pretty(&results)? + "\n")?;
-    fs::write(out.join("README.md"), markdown::page(&results)?)?;
-    let wall =
-        chart::svg("Time of an operation, as a share of Dovecot's", &results, |cost| cost.wall_ms.told)?;
-    fs::write(out.join("wall.svg"), wall)?;
-    let title = "Processor time of an operation, as a share of Dovecot's";
-    fs::write(out.join("processor.svg"), chart::svg(title, &results, |cost| cost.processor_ms.told)?)?;
+    for (name, text) in report_files(&results)? {
+        fs::write(out.join(name), text)?;
+    }
     if is_latest {
         let readme = fs::read_to_string(README)
             .context("cannot read README.md: run from the repository root, or pass --out")?;
         fs::write(README, markdown::update_readme(&readme, &results)?)?;
     }
     Ok(())
+}
+
+/// The names and contents of the report and its charts.
+fn report_files(results: &Results) -> anyhow::Result<[(&'static str, String); 3]> {
+    let wall = chart::of_loads(results, |cost| cost.wall_ms.told);
+    let processor = chart::of_loads(results, |cost| cost.processor_ms.told);
+    Ok([
+        ("README.md", markdown::page(results)?),
+        ("wall.svg", chart::svg("Time of an operation, as a share of Dovecot's", &wall)?),
+        ("processor.svg", chart::svg("Processor time of an operation, as a share of Dovecot's", &processor)?),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_docs_show_the_recorded_results() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let results = Results::read(&root.join(OUT).join("results.json")).unwrap().unwrap();
+        let readme =
+            markdown::update_readme(&fs::read_to_string(root.join(README)).unwrap(), &results).unwrap();
+        let files = report_files(&results).unwrap().map(|(name, text)| (root.join(OUT).join(name), text));
+
+        for (path, text) in files.into_iter().chain([(root.join(README), readme)]) {
+            if std::env::var_os("ROOST_UPDATE_DOCS").is_some() {
+                fs::write(&path, &text).unwrap();
+            }
+            assert!(
+                fs::read_to_string(&path).unwrap() == text,
+                "{path:?} is outdated: set ROOST_UPDATE_DOCS=1"
+            );
+        }
+    }
 }

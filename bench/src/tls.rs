@@ -19,6 +19,9 @@ use crate::subject::run_command;
 const CREATE: &str = "req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout tls.key -out tls.pem \
     -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE";
 
+/// What a phone does when it checks for mail.
+pub(crate) const POLL: [&str; 4] = ["LIST \"\" *", "SELECT INBOX", "UID FETCH 1:* FLAGS", "LOGOUT"];
+
 pub(crate) struct TlsClient(Arc<ClientConfig>);
 
 pub(crate) fn roost_section(server: &Server) -> String {
@@ -68,11 +71,8 @@ impl TlsClient {
         run_command(&mut imap, &format!("LOGIN {} {}", user(number), password(number))).map(|()| imap)
     }
 
-    /// What a phone does when it checks for mail.
     pub(crate) fn poll(&self, address: SocketAddr, number: usize) -> Result<()> {
         let mut imap = self.login(address, number)?;
-        ["LIST \"\" *", "SELECT INBOX", "UID FETCH 1:* FLAGS", "LOGOUT"]
-            .iter()
-            .try_for_each(|command| run_command(&mut imap, command))
+        POLL.iter().try_for_each(|command| run_command(&mut imap, command))
     }
 }

@@ -68,8 +68,8 @@ fn a_mailbox_in_an_mdbox_is_measured_at_both_servers() -> anyhow::Result<()> {
 
 #[test]
 #[ignore = "soak: a long test of the benchmark"]
-fn closed_accounts_are_measured_at_both_servers() -> anyhow::Result<()> {
-    measure("cold-maildir", &["delivery", "TLS session", "POP3 session", "download of 1 MB"])
+fn downloads_are_measured_at_both_servers() -> anyhow::Result<()> {
+    measure("download-maildir", &["download of 1 MB"])
 }
 
 #[test]

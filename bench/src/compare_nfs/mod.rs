@@ -10,6 +10,7 @@
 //!   reported.
 
 mod actions;
+mod life_cycle;
 mod operations;
 mod servers;
 mod speed;
@@ -54,6 +55,9 @@ pub(crate) struct Options {
     /// Count only the actions whose name contains this text
     #[arg(long, default_value = "")]
     pub(crate) only: String,
+    /// Count the uses of closed accounts instead, with the same format at both servers
+    #[arg(long)]
+    pub(crate) life_cycle: bool,
 }
 
 struct ActionCounts {
@@ -69,6 +73,10 @@ struct Speed {
 
 /// Runs the comparison and returns Markdown tables. Must run inside the private namespaces.
 pub(crate) fn run(options: &Options) -> anyhow::Result<String> {
+    if options.life_cycle {
+        return life_cycle::run(options);
+    }
+
     let servers = Servers::start(options, DELIVERY_ACCOUNTS + SESSION_ACCOUNTS)?;
     for which in BOTH {
         fill(&servers, which).with_context(|| format!("{which:?}"))?;

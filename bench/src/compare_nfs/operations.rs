@@ -45,6 +45,11 @@ impl Operations {
         }
     }
 
+    pub(super) fn without(mut self, name: &str) -> Self {
+        self.0.remove(name);
+        self
+    }
+
     pub(super) fn total(&self) -> u64 {
         self.0.values().sum()
     }

@@ -1,14 +1,15 @@
 //! Starts Roost and Dovecot on separate guests that mount the same export.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use jepsen::hosts::{HostNumber, tool};
 use jepsen::lab::{GuestProcess, MOUNT_POINT};
-use jepsen::server::{password, user};
+use jepsen::server::{Ports, password, user};
 use jepsen::shared::{System, dovecot};
-use jepsen::site::{self, Site};
+use jepsen::site::{self, MAILDIR, Site};
 use testkit::client::Result;
 use testkit::client::imap::Imap;
 use testkit::client::lmtp::Lmtp;
@@ -18,6 +19,7 @@ use super::operations::Operations;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const IMAP: u16 = 143;
+const POP3: u16 = 110;
 const LMTP: u16 = 24;
 const DOVECOT_LOG: &str = "dovecot.log";
 
@@ -28,6 +30,21 @@ pub(super) struct GuestEndpoint(Ipv4Addr);
 impl GuestEndpoint {
     pub(super) fn imap(&self, account: usize) -> Result<Imap> {
         Imap::login((self.0, IMAP).into(), &user(account), &password(account), TIMEOUT)
+    }
+
+    /// Only IMAP, POP3 and LMTP are served.
+    pub(super) fn ports(&self) -> Ports {
+        let at = |port| SocketAddr::from((self.0, port));
+        let none = at(0);
+        Ports {
+            imap: at(IMAP),
+            pop3: at(POP3),
+            lmtp: at(LMTP),
+            managesieve: none,
+            imaps: none,
+            admin_http: none,
+            peer: none,
+        }
     }
 
     pub(super) fn lmtp(&self) -> Result<Lmtp> {
@@ -68,7 +85,9 @@ impl Servers {
         std::fs::create_dir(&dir)?;
         // Dovecot's unprivileged processes must be able to read their configuration.
         tool("chmod", ["a+x".as_ref(), site.dir().as_os_str()])?;
-        dovecot::write(&dir, "dovecot", System::MaildirAdvised, accounts)?;
+        let is_same_format = options.life_cycle && format != MAILDIR;
+        let system = if is_same_format { System::MdboxAdvised } else { System::MaildirAdvised };
+        dovecot::write(&dir, "dovecot", system, accounts)?;
         let dovecot_guest = nodes + 1;
         let guest = lab.client(dovecot_guest)?;
         let running = dovecot::start(guest, &dir, DOVECOT_LOG)?;
@@ -86,14 +105,40 @@ impl Servers {
         Ok(GuestEndpoint(self.site.lab()?.client(guest)?.address()))
     }
 
-    /// Returns the NFS operations that a server has issued so far, summed over its nodes.
-    pub(super) fn operations(&self, which: ComparedServer) -> anyhow::Result<Operations> {
-        let guests = match which {
+    fn guests(&self, which: ComparedServer) -> RangeInclusive<HostNumber> {
+        match which {
             ComparedServer::Dovecot => self.dovecot_guest..=self.dovecot_guest,
             ComparedServer::Roost => 1..=self.dovecot_guest - 1,
+        }
+    }
+
+    /// Runs a shell script on the file server.
+    pub(super) fn on_file_server(&self, script: &str) -> anyhow::Result<()> {
+        self.site.lab()?.server().shell(script, TIMEOUT).map(drop)
+    }
+
+    /// Makes a server close all accounts, and empties its hosts' caches. Returns its operations up to that point.
+    pub(super) fn close_accounts(&self, which: ComparedServer) -> anyhow::Result<Operations> {
+        let forget = || {
+            for guest in self.guests(which) {
+                self.site.lab()?.client(guest)?.shell("sync; echo 3 > /proc/sys/vm/drop_caches", TIMEOUT)?;
+            }
+            self.operations(which)
         };
+        match which {
+            ComparedServer::Roost => self.site.restart(forget),
+            // Its processes close an account just after the last reply.
+            ComparedServer::Dovecot => {
+                std::thread::sleep(Duration::from_secs(1));
+                forget()
+            }
+        }
+    }
+
+    /// Returns the NFS operations that a server has issued so far, summed over its nodes.
+    pub(super) fn operations(&self, which: ComparedServer) -> anyhow::Result<Operations> {
         let mut all = Operations::default();
-        for guest in guests {
+        for guest in self.guests(which) {
             let output = self.site.lab()?.client(guest)?.shell("cat /proc/self/mountstats", TIMEOUT)?;
             all.add(&Operations::of_mount(&output, MOUNT_POINT)?);
         }

@@ -5,6 +5,7 @@
 //! run of their own, under `strace`.
 
 mod file_calls;
+pub(crate) mod uses;
 
 use std::fs;
 use std::path::Path;
@@ -12,17 +13,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use jepsen::hosts::tool;
-use jepsen::server::{Kind, Server, Setup, processor_time, user};
+use jepsen::server::{Kind, Server, Setup, processor_time};
 use jepsen::site::node::faketime;
-use testkit::client::imap::Imap;
 use testkit::client::in_parallel;
 
+use crate::chart::{self, Bar, Group};
 use crate::machine::children_time;
-use crate::mail::message_of_size;
 use crate::servers::{self, BOTH, Format};
-use crate::subject::run_command;
 use crate::tls::TlsClient;
 use file_calls::FileCalls;
+use uses::{FOLDERS, FOREIGN_POLL, MANY_FOLDERS, MESSAGES, Use, fill, foreign_maildir};
 
 pub(crate) const NAME: &str = "life-cycle";
 pub(crate) const ABOUT: &str =
@@ -30,34 +30,12 @@ pub(crate) const ABOUT: &str =
 const ACCOUNTS: usize = 400;
 /// The counts are the same for each account, and tracing is slow.
 const COUNTED_ACCOUNTS: usize = 20;
-const FOLDERS: usize = 10;
-const MESSAGES: u64 = 200;
-const DELIVERY_BYTES: usize = 6000;
 const SPACING: Duration = Duration::from_secs(540);
 const TIMEOUT: Duration = Duration::from_secs(120);
 const METRICS_PAUSE: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Copy)]
-enum Use {
-    ImapPoll,
-    Pop3Poll,
-    ListStatus,
-    Delivery,
-}
-
 /// The delivery is last, because the polls are to find nothing new.
 const USES: [Use; 4] = [Use::ImapPoll, Use::Pop3Poll, Use::ListStatus, Use::Delivery];
-
-impl Use {
-    fn name(self) -> &'static str {
-        match self {
-            Self::ImapPoll => "IMAP poll over TLS",
-            Self::Pop3Poll => "POP3 poll",
-            Self::ListStatus => "LIST-STATUS",
-            Self::Delivery => "delivery",
-        }
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Meter {
@@ -73,6 +51,14 @@ struct Reading {
 }
 
 impl Reading {
+    fn processor_ms(self, accounts: usize) -> f64 {
+        self.processor.as_secs_f64() * 1000.0 / accounts as f64
+    }
+
+    fn counts(self, accounts: usize) -> [f64; 4] {
+        self.calls.per_account(accounts.min(COUNTED_ACCOUNTS))
+    }
+
     fn less(self, other: Self) -> Self {
         Self {
             processor: self.processor.saturating_sub(other.processor),
@@ -90,8 +76,8 @@ struct Subject {
     clock_ahead: Duration,
 }
 
-/// `messages_max` limits the messages of all accounts together.
-pub(crate) fn measure(place: &Path, messages_max: Option<u64>) -> Result<()> {
+/// `messages_max` limits the messages of all accounts together. The chart goes to `out`.
+pub(crate) fn measure(place: &Path, messages_max: Option<u64>, out: Option<&Path>) -> Result<()> {
     let accounts = usize::try_from(messages_max.unwrap_or(u64::MAX) / MESSAGES)?.clamp(1, ACCOUNTS);
     println!(
         "| Format | Use | Dovecot: CPU, ms | Roost | Share | Dovecot: file calls | Roost | Dovecot: syncs | Roost | \
@@ -99,35 +85,71 @@ pub(crate) fn measure(place: &Path, messages_max: Option<u64>) -> Result<()> {
         "--:|".repeat(11)
     );
 
+    let mut groups = Vec::new();
     for format in [Format::Maildir, Format::Mdbox] {
-        let [dovecot, roost] = BOTH.map(|kind| Subject::start(kind, format, place, accounts)?.costs());
+        let group =
+            |what, unit| Group { name: format!("{}: {what}", format.as_str()), unit, bars: Vec::new() };
+        let mut processor = group("processor time", "ms");
+        let mut calls = group("file calls", "calls");
+
+        let [dovecot, roost] =
+            BOTH.map(|kind| Subject::start(kind, format, place, accounts, FOLDERS)?.costs());
         for ((name, dovecot), (_, roost)) in dovecot?.into_iter().zip(roost?) {
             println!("| {} | {name} | {} |", format.as_str(), cells([dovecot, roost], accounts));
+            let bar = |of: fn(Reading, usize) -> f64| Bar {
+                name: name.clone(),
+                dovecot: of(dovecot, accounts),
+                roost: of(roost, accounts),
+            };
+            processor.bars.push(bar(Reading::processor_ms));
+            calls.bars.push(bar(|reading, accounts| reading.counts(accounts)[0]));
         }
+        groups.extend([processor, calls]);
+
+        let [dovecot, roost] =
+            BOTH.map(|kind| Subject::start(kind, format, place, 1, MANY_FOLDERS)?.single_uses(format));
+        for ((name, dovecot), (_, roost)) in dovecot?.into_iter().zip(roost?) {
+            println!("| {} | {name} | | | | {} |", format.as_str(), count_cells([dovecot, roost], 1));
+        }
+    }
+
+    if let Some(out) = out {
+        fs::write(
+            out.join("life-cycle.svg"),
+            chart::svg("One use of an account, as a share of Dovecot's", &groups)?,
+        )?;
     }
     Ok(())
 }
 
 fn cells(readings: [Reading; 2], accounts: usize) -> String {
-    let [dovecot_ms, roost_ms] = readings.map(|one| one.processor.as_secs_f64() * 1000.0 / accounts as f64);
-    let mut cells = vec![format!("{dovecot_ms:.2} | {roost_ms:.2} | {:.2}", roost_ms / dovecot_ms)];
+    let [dovecot_ms, roost_ms] = readings.map(|one| one.processor_ms(accounts));
+    format!(
+        "{dovecot_ms:.2} | {roost_ms:.2} | {:.2} | {}",
+        roost_ms / dovecot_ms,
+        count_cells(readings, accounts)
+    )
+}
 
-    let [dovecot, roost] = readings.map(|one| one.calls.per_account(accounts.min(COUNTED_ACCOUNTS)));
-    cells.extend(dovecot.into_iter().zip(roost).map(|(dovecot, roost)| format!("{dovecot:.1} | {roost:.1}")));
-    cells.join(" | ")
+fn count_cells(readings: [Reading; 2], accounts: usize) -> String {
+    let [dovecot, roost] = readings.map(|one| one.counts(accounts));
+    let cells = dovecot.into_iter().zip(roost).map(|(dovecot, roost)| format!("{dovecot:.1} | {roost:.1}"));
+    cells.collect::<Vec<_>>().join(" | ")
 }
 
 impl Subject {
-    fn start(kind: Kind, format: Format, place: &Path, accounts: usize) -> Result<Self> {
-        // One more user shows that the server has started.
+    fn start(kind: Kind, format: Format, place: &Path, accounts: usize, folders: usize) -> Result<Self> {
+        // One more user shows that the server has started, and the last has no home yet.
         let setup =
-            Setup { users: accounts + 1, place: Some(place.to_owned()), ..servers::tuned(kind, format) };
+            Setup { users: accounts + 2, place: Some(place.to_owned()), ..servers::tuned(kind, format) };
         let mut server = Server::start(setup)?;
         let tls = TlsClient::of(&mut server)?;
 
         let ports = server.ports();
         let fill_share = |client: usize| {
-            (client..accounts).step_by(4).try_for_each(|number| fill(ports.imap(number)?, number as u64))
+            (client..accounts)
+                .step_by(4)
+                .try_for_each(|number| fill(ports.imap(number)?, number as u64, folders))
         };
         in_parallel(4, fill_share).into_iter().collect::<Result<(), _>>()?;
         Ok(Self { server, tls, accounts, sent: ACCOUNTS as u64 * MESSAGES, clock_ahead: Duration::ZERO })
@@ -146,23 +168,39 @@ impl Subject {
         Ok(costs)
     }
 
+    /// The counts of the uses that need only one account.
+    fn single_uses(mut self, format: Format) -> Result<Vec<(String, Reading)>> {
+        self.settle(Meter::Strace, Vec::new())?;
+        self.server.stop()?;
+        let empty = self.whole_run(|_| Ok(()))?;
+        let listed = self.whole_run(|subject| subject.use_one(Use::ListStatus, 0))?;
+        let mut costs = vec![(format!("closed: LIST-STATUS of {MANY_FOLDERS} folders"), listed.less(empty))];
+
+        if format == Format::Maildir {
+            let foreign = self.accounts + 1;
+            let home = self.server.account_dir(foreign).display().to_string();
+            tool("sh", ["-c", &foreign_maildir(&home, "Maildir")])?;
+            let polled = self.whole_run(|subject| subject.use_one(Use::ImapPoll, foreign))?;
+            costs.push((FOREIGN_POLL.to_owned(), polled.less(empty)));
+        }
+        Ok(costs)
+    }
+
     fn closed(&mut self, meter: Meter) -> Result<Vec<Reading>> {
         self.settle(meter, Vec::new())?;
         self.server.stop()?;
 
-        let empty = self.whole_run(meter, None)?;
-        let runs = USES.map(|used| Ok(self.whole_run(meter, Some(used))?.less(empty)));
+        let empty = self.whole_run(|_| Ok(()))?;
+        let runs = USES.map(|used| Ok(self.whole_run(|subject| subject.use_all(meter, used))?.less(empty)));
         self.restart()?;
         runs.into_iter().collect()
     }
 
-    fn whole_run(&mut self, meter: Meter, used: Option<Use>) -> Result<Reading> {
+    fn whole_run(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<Reading> {
         let before = Reading { processor: children_time()?, calls: self.calls()? };
         self.restart()?;
         self.tls.poll(self.server.ports().imaps, self.accounts)?;
-        if let Some(used) = used {
-            self.use_all(meter, used)?;
-        }
+        work(self)?;
 
         self.server.stop()?;
         Ok(Reading { processor: children_time()?, calls: self.calls()? }.less(before))
@@ -173,8 +211,11 @@ impl Subject {
         self.settle(meter, clock)?;
         // A server's first delivery to an account starts new files.
         self.use_all(meter, Use::Delivery)?;
-        self.use_all(meter, Use::ImapPoll)?;
-        self.skip_wait(meter)?;
+        // The first poll moves that message out of `new`, and the next two list the changed directories.
+        for _ in 0..3 {
+            self.use_all(meter, Use::ImapPoll)?;
+            self.skip_wait(meter)?;
+        }
 
         let mut readings = Vec::new();
         for used in USES {
@@ -218,28 +259,8 @@ impl Subject {
     }
 
     fn use_one(&mut self, used: Use, number: usize) -> Result<()> {
-        let ports = self.server.ports();
-        match used {
-            Use::ImapPoll => self.tls.poll(ports.imaps, number),
-            Use::Pop3Poll => {
-                let mut pop3 = ports.pop3(number)?;
-                pop3.uidl()?;
-                pop3.quit()?;
-                Ok(())
-            }
-            Use::ListStatus => {
-                let mut imap = ports.imap(number)?;
-                run_command(&mut imap, "LIST \"\" * RETURN (STATUS (MESSAGES UNSEEN))")?;
-                Ok(imap.logout()?)
-            }
-            Use::Delivery => {
-                self.sent += 1;
-                let text = message_of_size(self.sent, DELIVERY_BYTES);
-                let mut lmtp = ports.lmtp()?;
-                lmtp.deliver("list@example.net", &[&user(number)], &text)?.pop().transpose()?;
-                Ok(lmtp.quit()?)
-            }
-        }
+        self.sent += 1;
+        used.run(self.server.ports(), Some(&self.tls), number, self.sent)
     }
 
     /// Dovecot keeps nothing of an account between its uses, so it needs no clock.
@@ -301,21 +322,4 @@ impl Subject {
     fn calls(&self) -> Result<FileCalls> {
         file_calls::so_far(&self.server)
     }
-}
-
-/// Creates the folders, and fills INBOX with one MULTIAPPEND.
-fn fill(mut imap: Imap, account: u64) -> testkit::client::Result<()> {
-    for folder in 1..FOLDERS {
-        imap.command(&format!("CREATE Folder{folder}"))?;
-    }
-
-    let mut command = b"APPEND INBOX".to_vec();
-    for number in account * MESSAGES..(account + 1) * MESSAGES {
-        let text = message_of_size(number, 1000);
-        command.extend(format!(" (\\Seen) {{{}+}}\r\n", text.len()).bytes());
-        command.extend(text);
-    }
-    let tag = imap.send(&command)?;
-    imap.answer(&tag)?;
-    imap.logout()
 }

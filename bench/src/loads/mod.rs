@@ -5,8 +5,8 @@
 //! - A step does its preparation outside `measure`.
 
 mod adoption;
-mod cold;
 mod delivery;
+mod download;
 mod idle;
 mod mailbox;
 mod million;
@@ -85,8 +85,8 @@ impl Scale {
 }
 
 pub(crate) const ALL: [Load; 11] = [
-    cold::MAILDIR,
-    cold::MDBOX,
+    download::MAILDIR,
+    download::MDBOX,
     delivery::MAILDIR,
     delivery::MDBOX,
     mixed::MAILDIR,

@@ -4,6 +4,7 @@
 //! clients do not pause, and deliveries and polls run one after the other so that their costs can be told apart.
 
 mod link;
+pub(crate) mod many_accounts;
 mod nodes;
 
 use std::path::Path;
@@ -18,6 +19,7 @@ use self::nodes::{Deployment, DeploymentKind};
 use crate::isolation::p99_ms;
 use crate::mail::message_of_size;
 use crate::subject::run_command;
+use crate::tls::POLL;
 
 pub(crate) const NAME: &str = "provider";
 pub(crate) const ABOUT: &str =
@@ -76,7 +78,7 @@ fn deliver(deployment: &Deployment, accounts: &[usize], first_message: usize) ->
 fn poll(deployment: &Deployment, accounts: &[usize]) -> Result<Vec<Duration>> {
     let each = |number: usize| {
         let (start, mut imap) = (Instant::now(), deployment.node(number).imap(accounts[number])?);
-        for command in ["LIST \"\" *", "SELECT INBOX", "UID FETCH 1:* FLAGS", "LOGOUT"] {
+        for command in POLL {
             run_command(&mut imap, command)?;
         }
         Ok(start.elapsed())

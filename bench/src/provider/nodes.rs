@@ -27,6 +27,14 @@ pub(super) struct Deployment {
     _links: Vec<Proxy>,
 }
 
+/// Runs a command at a node, and returns its output.
+pub(super) fn run_at(node: &Server, words: &str) -> Result<Vec<u8>> {
+    let config = node.config_path();
+    let output = Command::new(roost_binary()?).arg("--config").arg(config).args(words.split(' ')).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(output.stdout)
+}
+
 impl Deployment {
     pub(super) fn start(place: &Path, kind: DeploymentKind, users: usize) -> Result<Self> {
         let names: &[(&str, usize)] = match kind {
@@ -92,12 +100,12 @@ impl Deployment {
         self.nodes.last().filter(|_| self.kind == DeploymentKind::TwoSites)
     }
 
+    pub(super) fn all_nodes(&self) -> &[Server] {
+        &self.nodes
+    }
+
     pub(super) fn run_remote(&self, words: &str) -> Result<()> {
-        let config = self.remote().context("no second site")?.config_path();
-        let output =
-            Command::new(roost_binary()?).arg("--config").arg(config).args(words.split(' ')).output()?;
-        ensure!(output.status.success(), "{output:?}");
-        Ok(())
+        run_at(self.remote().context("no second site")?, words).map(drop)
     }
 
     pub(super) fn restart(&mut self) -> Result<()> {

@@ -110,7 +110,7 @@ fn config(dir: &Path, tree: &str, system: System) -> anyhow::Result<String> {
         users: &dir.join(USERS),
         userdb: Userdb::Static,
         home: &home,
-        ports: &[("imap", super::load::IMAP), ("lmtp", super::load::LMTP)],
+        ports: &[("imap", super::load::IMAP), ("pop3", 110), ("lmtp", super::load::LMTP)],
     };
     Ok(format!("{}mail_location = {format}:{home}/{format}\n{options}", setup.config()?))
 }

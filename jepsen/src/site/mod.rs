@@ -397,6 +397,14 @@ impl Site {
         self.node(number)?.stop()
     }
 
+    /// Stops all nodes, calls `meanwhile`, and starts them again.
+    pub fn restart<T>(&self, meanwhile: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+        self.nodes().try_for_each(|node| self.stop_node(node, "restart"))?;
+        let result = meanwhile()?;
+        self.nodes().try_for_each(|node| self.bring_up(node, "restart"))?;
+        self.wait_ready(START_TIMEOUT).map(|()| result)
+    }
+
     pub(crate) fn bring_up(&self, number: HostNumber, why: &str) -> anyhow::Result<()> {
         self.node(number)?.start()?;
         self.supervised(number)?.down.store(false, Ordering::Release);

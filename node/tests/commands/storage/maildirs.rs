@@ -9,7 +9,9 @@ use std::process::{Command, Stdio};
 use model::utf7::encode_utf7;
 
 use super::dbox;
+use crate::fixtures::clock::FakeWallClock;
 use crate::fixtures::node::{ADA, GRACE, Node, SocketClient, eventually};
+use crate::fixtures::old_server::number_after;
 
 const MESSAGE: &str = "Subject: hello\n\nfirst line\nsecond line\n";
 const FILE: &str = "cur/1600000001.M1P1.mx:2,";
@@ -323,4 +325,30 @@ fn folders_that_no_client_uses_are_adopted_in_the_background() {
             segments.flat_map(|segment| fs::read(segment.unwrap().path()).unwrap()).collect();
         (String::from_utf8_lossy(&journal).matches("1600000001.M1P1.mx").count() == 2).then_some(())
     });
+}
+
+#[test]
+fn a_first_session_reads_only_the_folders_that_it_uses() {
+    const ARCHIVED_BYTES: usize = 8 << 20;
+    let mut node = Node::start();
+    let Some(clock) = FakeWallClock::attach(&mut node) else { return };
+    // The background work then never begins.
+    clock.freeze();
+    put(&node, FILE, MESSAGE);
+    put(&node, &format!(".Sent/{FILE}"), MESSAGE);
+    put(&node, &format!(".Archive/{FILE}"), format!("\n{}", "x".repeat(ARCHIVED_BYTES)));
+    let bytes_read = || {
+        let counters = fs::read_to_string(format!("/proc/{}/io", node.pid())).unwrap();
+        number_after(&counters, "rchar: ") as usize
+    };
+
+    let before = bytes_read();
+    let mut client = log_in(&node);
+    for command in ["LIST \"\" *", "SELECT INBOX", "GETQUOTAROOT INBOX", "MYRIGHTS Sent", "SELECT Sent"] {
+        ask(&mut client, command);
+    }
+    assert!(bytes_read() - before < ARCHIVED_BYTES);
+
+    expect(&mut client, "SELECT Archive", "1 EXISTS");
+    assert!(bytes_read() - before >= ARCHIVED_BYTES);
 }

@@ -15,6 +15,7 @@ use model::{MailboxId, MailboxName};
 use store::format::maildir::named_wire_size;
 use store::format::{Examined, FoundMailbox};
 
+use crate::api::replication::SyncRequest;
 use crate::api::{Change, Maintenance, Request, Scan};
 use crate::owner::setup::AdoptionTiming;
 use crate::owner::{Now, Owner};
@@ -63,15 +64,17 @@ impl WaitingFolders {
 enum NeededMail<'a> {
     Nothing,
     In(MailboxId),
-    /// A mailbox that receives messages. Their source is selected, so it is adopted.
-    Destination(&'a MailboxName),
+    /// The named mailbox, if any, and those that the quota needs. The source of a copy is selected, so it is adopted.
+    Named(Option<&'a MailboxName>),
     All,
 }
 
 impl<'a> NeededMail<'a> {
     fn of(request: &'a Request) -> Self {
         match request {
-            Request::Scan(Scan::NewMailboxes) | Request::Maintenance(Maintenance::Flush) => Self::Nothing,
+            Request::Scan(Scan::NewMailboxes)
+            | Request::Maintenance(Maintenance::Flush)
+            | Request::Sync(SyncRequest::FirstUse { .. }) => Self::Nothing,
             Request::Scan(Scan::Messages { mailbox: Some(mailbox) }) | Request::Translate { mailbox, .. } => {
                 Self::In(*mailbox)
             }
@@ -87,18 +90,17 @@ impl<'a> NeededMail<'a> {
 
     fn of_change(change: &'a Change) -> Self {
         match change {
-            Change::Append(append) | Change::Replace { append, .. } => Self::Destination(&append.mailbox),
-            Change::Copy { to, .. } | Change::Move { to, .. } => Self::Destination(to),
+            Change::Append(append) | Change::Replace { append, .. } => Self::Named(Some(&append.mailbox)),
+            Change::Copy { to, .. } | Change::Move { to, .. } => Self::Named(Some(to)),
+            Change::Grant { mailbox, .. } => Self::Named(Some(mailbox)),
+            Change::Annotate { mailbox, .. } => Self::Named(mailbox.as_ref()),
             Change::EditFlags(edit) => Self::In(edit.mailbox.mailbox),
             Change::Expunge { mailbox, .. } => Self::In(mailbox.mailbox),
             Change::Create { .. }
             | Change::Subscribe { .. }
             | Change::EditScript(_)
             | Change::RecordSieveHistory(_) => Self::Nothing,
-            Change::Delete { .. }
-            | Change::Rename { .. }
-            | Change::Annotate { .. }
-            | Change::Grant { .. } => Self::All,
+            Change::Delete { .. } | Change::Rename { .. } => Self::All,
         }
     }
 }
@@ -152,18 +154,18 @@ impl Owner {
             match NeededMail::of(request) {
                 NeededMail::Nothing => {}
                 NeededMail::In(id) => self.adopt_waiting(now, id),
-                NeededMail::Destination(name) => self.adopt_destination(now, name),
+                NeededMail::Named(name) => self.adopt_named(now, name),
                 NeededMail::All => self.adopt_all_waiting(now),
             }
         }
     }
 
     /// A quota also needs the folders whose size is unknown.
-    fn adopt_destination(&mut self, now: Now, name: &MailboxName) {
-        let destination = self.image.view_builder.named(&self.image.state, name).map(|named| named.id);
+    fn adopt_named(&mut self, now: Now, name: Option<&MailboxName>) {
+        let named = name.and_then(|name| Some(self.image.view_builder.named(&self.image.state, name)?.id));
         let has_quota = self.setup.quota.current().bytes.is_some();
         let needed = self.adoption.waiting.folders.iter().filter_map(|(id, folder)| {
-            (Some(*id) == destination || has_quota && !folder.has_known_size).then_some(*id)
+            (Some(*id) == named || has_quota && !folder.has_known_size).then_some(*id)
         });
 
         for id in needed.collect::<Vec<_>>() {

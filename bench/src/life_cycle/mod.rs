@@ -172,6 +172,9 @@ impl Subject {
     fn single_uses(mut self, format: Format) -> Result<Vec<(String, Reading)>> {
         self.settle(Meter::Strace, Vec::new())?;
         self.server.stop()?;
+        // The first run after the filling still writes indexes and lists.
+        self.whole_run(|subject| subject.use_one(Use::ListStatus, 0))?;
+
         let empty = self.whole_run(|_| Ok(()))?;
         let listed = self.whole_run(|subject| subject.use_one(Use::ListStatus, 0))?;
         let mut costs = vec![(format!("closed: LIST-STATUS of {MANY_FOLDERS} folders"), listed.less(empty))];

@@ -239,7 +239,9 @@ impl Fs for DiskFs {
 
     fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
         // An NFS client always revalidates a directory on `open`. `stat` may use cached attributes.
-        with_retries(|| OpenOptions::new().read(true).open(path)?.metadata().map(|found| metadata(&found)))
+        // Without the flag, it first tries to open an uncached directory as a file, which costs a request.
+        let open = || OpenOptions::new().read(true).custom_flags(nix::libc::O_DIRECTORY).open(path);
+        with_retries(|| open()?.metadata().map(|found| metadata(&found)))
             .map_err(|error| Error::new("look up directory", path, error))
     }
 

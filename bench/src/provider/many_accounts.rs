@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use jepsen::server::{Server, open_files, resident_kib};
 use serde_json::Value;
-use testkit::client::in_parallel;
 use testkit::wait;
 
 use super::nodes::{Deployment, DeploymentKind, run_at};
@@ -17,7 +16,9 @@ pub(crate) const NAME: &str = "many-accounts";
 pub(crate) const ABOUT: &str = "memory, descriptors, a stop and a restart with 100,000 accounts on disk; many-accounts-1 or -sites runs a part";
 /// Small enough for the accounts to exceed it.
 const ACCOUNT_MEMORY: &str = "1G";
-const SAMPLE_PAUSE: Duration = Duration::from_millis(500);
+/// The metrics include a health check, whose cost grows with the accounts, so they are read rarely.
+const ACCOUNTS_PER_SAMPLE: usize = 10_000;
+const STATUS_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) fn measure(place: &Path, only: &str, accounts: Option<u64>) -> Result<()> {
     let accounts = accounts.map_or(Ok(ACCOUNTS), usize::try_from)?;
@@ -27,8 +28,10 @@ pub(crate) fn measure(place: &Path, only: &str, accounts: Option<u64>) -> Result
         "--:|".repeat(9)
     );
 
-    let kinds =
-        [("many-accounts-1", DeploymentKind::OneNode), ("many-accounts-sites", DeploymentKind::TwoSites)];
+    let kinds = [
+        ("many-accounts-1", DeploymentKind::OneNode),
+        ("many-accounts-sites", DeploymentKind::TwoAdjacentSites),
+    ];
     for (name, kind) in kinds.into_iter().filter(|(name, _)| name.starts_with(only)) {
         let mut deployment = Deployment::start(place, kind, accounts)?;
         deployment.stop()?;
@@ -71,19 +74,11 @@ impl Peaks {
 /// Delivers one message to each account.
 fn fill(deployment: &Deployment, accounts: usize) -> Result<Peaks> {
     let all: Vec<usize> = (0..accounts).collect();
-    // A new account waits for the other site, so many are created at a time.
-    let parts: Vec<_> = all.chunks(accounts.div_ceil(16)).collect();
     let mut peaks = Peaks::default();
-    std::thread::scope(|scope| {
-        let delivering =
-            scope.spawn(|| in_parallel(parts.len(), |part| Ok(deliver(deployment, parts[part], 0))));
-        while !delivering.is_finished() {
-            peaks.sample(deployment.node(0))?;
-            std::thread::sleep(4 * SAMPLE_PAUSE);
-        }
-        let delivered = delivering.join().ok().context("a client panicked")?;
-        delivered.into_iter().try_for_each(|done| done?.map(drop))
-    })?;
+    for some in all.chunks(ACCOUNTS_PER_SAMPLE) {
+        deliver(deployment, some, 0)?;
+        peaks.sample(deployment.node(0))?;
+    }
 
     wait_until_agreed(deployment)?;
     peaks.sample(deployment.node(0)).map(|()| peaks)
@@ -118,7 +113,7 @@ fn wait_until_agreed(deployment: &Deployment) -> Result<()> {
     deployment.all_nodes().iter().try_for_each(|node| {
         let agreed = wait::until(TIME_LIMIT, || {
             has_agreed(node).or_else(|| {
-                std::thread::sleep(SAMPLE_PAUSE);
+                std::thread::sleep(STATUS_PAUSE);
                 None
             })
         });

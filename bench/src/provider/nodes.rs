@@ -19,6 +19,8 @@ pub(super) enum DeploymentKind {
     OneNode,
     ThreeNodes,
     TwoSites,
+    /// Without the delay of a link, for which each new account would wait.
+    TwoAdjacentSites,
 }
 
 pub(super) struct Deployment {
@@ -40,7 +42,7 @@ impl Deployment {
         let names: &[(&str, usize)] = match kind {
             DeploymentKind::OneNode => &[("a", 1)],
             DeploymentKind::ThreeNodes => &[("a", 1), ("a", 2), ("a", 3)],
-            DeploymentKind::TwoSites => &[("a", 1), ("b", 1)],
+            DeploymentKind::TwoSites | DeploymentKind::TwoAdjacentSites => &[("a", 1), ("b", 1)],
         };
         let mut nodes: Vec<Server> = Vec::new();
         for (site, _) in names {
@@ -69,13 +71,13 @@ impl Deployment {
             for (slot, (other, (other_site, other_id))) in nodes.iter().zip(names).enumerate() {
                 let peer = other.ports().peer;
                 if other_site != site {
-                    let link = link::towards(peer);
+                    let link = (kind == DeploymentKind::TwoSites).then(|| link::towards(peer));
                     config += &format!(
                         "[replication]\nslot = {}\n[[replication.site]]\nname = '{other_site}'\nslot = {slot}\npeers = ['{}']\n",
                         1 - slot,
-                        link.address()
+                        link.as_ref().map_or(peer, Proxy::address)
                     );
-                    links.push(link);
+                    links.extend(link);
                 } else if other_id != id {
                     config += &format!("[[cluster.member]]\nid = {other_id}\npeer = '{peer}'\n");
                 }
@@ -97,7 +99,8 @@ impl Deployment {
     }
 
     pub(super) fn remote(&self) -> Option<&Server> {
-        self.nodes.last().filter(|_| self.kind == DeploymentKind::TwoSites)
+        let has_two_sites = matches!(self.kind, DeploymentKind::TwoSites | DeploymentKind::TwoAdjacentSites);
+        self.nodes.last().filter(|_| has_two_sites)
     }
 
     pub(super) fn all_nodes(&self) -> &[Server] {

@@ -1,5 +1,6 @@
 //! Backup, restore and undo beside the last release, which has none of them.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Result, ensure};
@@ -51,16 +52,32 @@ pub fn beside_a_node(builds: &Builds) -> Result<()> {
             eventually("the account moves", || new.json(&format!("cluster move {user} {node}")))?;
         }
 
-        let refused = new.run("backup create -A", "")?;
-        ensure!(refused.status.code() == Some(TRY_AGAIN), "{}", refused.combined_output());
+        // The new site may still be balancing its buckets, and move the account away again.
+        let has_passed_over = eventually("a backup is refused", || {
+            new.json(&format!("cluster move {ADA} a1"))?;
+            let backup = new.run("backup create -A", "")?;
+            let has_passed_over = backup.status.success() && saved_users(new)? < 2;
+            ensure!(
+                has_passed_over || backup.status.code() == Some(TRY_AGAIN),
+                "{}",
+                backup.combined_output()
+            );
+            Ok(has_passed_over)
+        })?;
+        ensure!(!has_passed_over, "a backup succeeded without the account at the old node");
 
         upgrade(&mut deployment.nodes[..1], builds)?;
         let new = &deployment.nodes[1];
         eventually("the site is saved", || new.json("backup create -A"))?;
-        let listed = new.json("backup list")?;
-        ensure!(listed["backups"].as_array().is_some_and(|backups| backups.len() == 2), "{listed}");
+        ensure!(saved_users(new)? == 2, "an account has no backup");
         Ok(())
     })
+}
+
+fn saved_users(node: &Node) -> Result<usize> {
+    let listed = node.json("backup list")?;
+    let backups = listed["backups"].as_array().into_iter().flatten();
+    Ok(backups.filter_map(|backup| backup["user"].as_str()).collect::<BTreeSet<_>>().len())
 }
 
 fn upgrade(nodes: &mut [Node], builds: &Builds) -> Result<()> {

@@ -85,6 +85,9 @@ impl Imap {
         };
 
         let mut rows = rows(&user.snapshot, &listing, self.options.names, unseen);
+        if listing.selection.subscribed {
+            rows.retain(|row| self.lists_subscription(&row.entry.name));
+        }
         if returns.my_rights {
             for row in &mut rows {
                 row.rights = row.view.as_ref().map(|view| self.rights_in(view.id));
@@ -98,6 +101,7 @@ impl Imap {
         let items = returns.status.clone();
         let entries = returns.metadata.clone();
         let snapshot = Arc::clone(&user.snapshot);
+        let subscriptions = Arc::clone(&snapshot.subscriptions);
         let options = self.options.clone();
         self.out.lines(rows, move |out, row: Row| {
             let mut encoder = Encoder::new(out, options.names);
@@ -116,12 +120,23 @@ impl Imap {
             }
         });
 
-        let mut hosts = if listing.includes_shared() { self.hosts() } else { Vec::new() };
-        if !hosts.is_empty() {
+        // SPECIAL-USE applies only to the user's own mailboxes.
+        let mut hosts = if listing.selection.special_use { Vec::new() } else { self.hosts() };
+        if listing.selection.subscribed {
+            hosts.retain(|host| subscriptions.iter().any(|name| host.contains(name)));
+        } else if !hosts.is_empty() {
             self.list_prefix(&listing);
         }
         hosts.retain(|host| host.root.as_ref().is_some_and(|root| listing.may_match_from(root)));
         self.list_shared(tag, hosts, listing);
+    }
+
+    /// A subscribed mailbox is listed by the account that has it. The levels above it belong to the client's session.
+    fn lists_subscription(&self, name: &MailboxName) -> bool {
+        match self.user.as_ref().and_then(|user| user.guest.as_ref()) {
+            Some(guest) => guest.host().contains(name),
+            None => self.host_of(name).is_none_or(|host| !host.contains(name)),
+        }
     }
 
     /// Lists the prefix of the shared namespace, if it matches.
@@ -162,6 +177,8 @@ impl Imap {
             let mut attributes = Vec::new();
             if !subscriptions.contains(name) {
                 attributes.push(ListAttribute::NoSelect);
+            } else if listing.selection.subscribed || listing.returns.subscribed {
+                attributes.push(ListAttribute::Subscribed);
             }
             if parents.contains(name.as_str()) {
                 attributes.push(ListAttribute::HasChildren);
@@ -169,7 +186,10 @@ impl Imap {
             ListEntry { attributes, name: name.clone(), child_subscribed: false, old_name: None }
         };
 
-        let entries: Vec<_> = known.iter().filter(|name| listing.matches(name)).map(entry).collect();
+        let is_selected = |name: &&MailboxName| {
+            listing.matches(name) && (!listing.selection.subscribed || subscriptions.contains(*name))
+        };
+        let entries: Vec<_> = known.iter().filter(is_selected).map(entry).collect();
         let names = self.options.names;
         self.out.lines(entries, move |out, entry: ListEntry| Encoder::new(out, names).list(&entry));
     }
@@ -206,12 +226,6 @@ impl PendingList {
         let start = format!("{root}{SEPARATOR}");
         self.matches(root) || self.patterns.iter().any(|pattern| pattern.match_name(&start, true))
     }
-
-    /// Whether other accounts must be queried. SUBSCRIBED can be answered locally, and SPECIAL-USE applies
-    /// only to the user's own mailboxes.
-    fn includes_shared(&self) -> bool {
-        !self.selection.subscribed && !self.selection.special_use
-    }
 }
 
 /// Decodes a pattern or reference, which need not be a valid name (RFC 3501 §6.3.8). Invalid modified UTF-7
@@ -224,6 +238,16 @@ fn decode_lenient(
     text(names)
         .or_else(|_| text(MailboxNaming { encoding: NameEncoding::Utf8, ..names }))
         .unwrap_or_else(|_| "\0".into())
+}
+
+/// The existing mailboxes whose names match a pattern that a client has sent in place of a name.
+pub(super) fn mailboxes_matching<'a>(
+    snapshot: &'a Snapshot,
+    pattern: &WireMailbox,
+    names: MailboxNaming,
+) -> impl Iterator<Item = (&'a MailboxName, &'a Arc<MailboxView>)> + use<'a> {
+    let pattern = Pattern::new("", &ListPattern::new(pattern.as_bytes()), names);
+    snapshot.mailboxes.views().filter(move |(name, _)| pattern.matches(name.as_str()))
 }
 
 /// An unsolicited LIST response about one name.
@@ -294,11 +318,15 @@ fn rows(
         let mut attributes = Vec::new();
         let unseen = if view.is_none() { unseen(&name) } else { MissingView::OtherAccount };
         if unseen != MissingView::OtherAccount {
-            // `\NonExistent` implies `\Noselect` (RFC 5258 §3.4), but old clients only know the latter.
-            if *extended && unseen == MissingView::Nothing {
+            let is_nonexistent = *extended && unseen == MissingView::Nothing;
+            if is_nonexistent {
                 attributes.push(ListAttribute::NonExistent);
             }
-            attributes.push(ListAttribute::NoSelect);
+            // `\NonExistent` implies `\Noselect` (RFC 5258 §3.4), but a client that only adds a RETURN option may
+            // not know that.
+            if !(is_nonexistent && selection.subscribed) {
+                attributes.push(ListAttribute::NoSelect);
+            }
         }
 
         let is_above_all = names.below_inbox && name.is_inbox() && snapshot.mailboxes.len() > 1;

@@ -12,8 +12,10 @@ use account::snapshot::metadata::{KeyError, MetadataKey};
 use account::{Change, Request, Snapshot};
 use codec::imap::metadata::{Depth, GetMetadata, MetadataValue, SetMetadata};
 use codec::imap::{Code, Encoder, Tag, WireMailbox};
+use model::rights::Right;
 use model::{MailboxName, SpecialUse};
 
+use super::list::mailboxes_matching;
 use super::updates::UpdateMode;
 use super::{Imap, OnReply, StartResult, TaggedReply, bad, no, ok};
 
@@ -21,9 +23,15 @@ const SPECIAL_USE: &str = "/private/specialuse";
 
 /// A GETMETADATA that is waiting for a fresh snapshot.
 pub(super) struct MetadataQuery {
-    /// The mailbox, or `None` for server metadata.
-    name: Option<MailboxName>,
+    subject: MetadataSubject,
     get: GetMetadata,
+}
+
+enum MetadataSubject {
+    Server,
+    Mailbox(MailboxName),
+    /// Each mailbox that matches the name as a LIST pattern, as in Dovecot.
+    Matching,
 }
 
 /// An entry, and its value if it has one.
@@ -31,16 +39,46 @@ type EntryValue = (String, Option<Arc<[u8]>>);
 
 impl Imap {
     pub(super) fn get_metadata(&mut self, get: GetMetadata) -> StartResult {
-        let name = self.name_or_server(&get.mailbox)?;
+        let name = self.name_or_server(&get.mailbox);
+        let exists = matches!(&name, Ok(Some(name)) if self.id_of(name).is_some());
+        let has_wildcard = get.mailbox.as_bytes().iter().any(|byte| matches!(byte, b'*' | b'%'));
+        let subject = if has_wildcard && !exists {
+            MetadataSubject::Matching
+        } else {
+            name?.map_or(MetadataSubject::Server, MetadataSubject::Mailbox)
+        };
+
         // An empty change returns a snapshot that includes the changes of all sessions.
-        let rescan = Request::Change(Change::Annotate { mailbox: name.clone(), changes: Vec::new() });
-        self.request_account(rescan, OnReply::Metadata(Box::new(MetadataQuery { name, get })))
+        let mailbox = match &subject {
+            MetadataSubject::Mailbox(name) => Some(name.clone()),
+            MetadataSubject::Server | MetadataSubject::Matching => None,
+        };
+        let rescan = Request::Change(Change::Annotate { mailbox, changes: Vec::new() });
+        self.request_account(rescan, OnReply::Metadata(Box::new(MetadataQuery { subject, get })))
     }
 
     pub(super) fn metadata_answered(&mut self, tag: &Tag, wanted: &MetadataQuery) {
         let Some(user) = &self.user else { return };
-        let MetadataQuery { name, get } = wanted;
-        let mut found = find_entries(&user.snapshot, name.as_ref(), &get.entries, get.depth);
+        let MetadataQuery { subject, get } = wanted;
+        let snapshot = Arc::clone(&user.snapshot);
+        let names = match subject {
+            MetadataSubject::Server => vec![None],
+            MetadataSubject::Mailbox(name) => vec![Some(name.clone())],
+            MetadataSubject::Matching => mailboxes_matching(&snapshot, &get.mailbox, self.options.names)
+                .filter(|(_, view)| self.rights_in(view.id).contains(Right::Lookup))
+                .map(|(name, _)| Some(name.clone()))
+                .collect(),
+        };
+
+        let longest = names.into_iter().map(|name| self.write_metadata(&snapshot, name, get)).max();
+        // "the server MUST include a tagged OK response [...] with METADATA LONGENTRIES" (RFC 5464 §4.2.1).
+        let code = longest.filter(|longest| *longest > 0).map(Code::MetadataLongEntries);
+        self.finish(tag, ok("Getmetadata completed").with(code), UpdateMode::Any);
+    }
+
+    /// Returns the length of the longest value that MAXSIZE has left out, or 0.
+    fn write_metadata(&mut self, snapshot: &Snapshot, name: Option<MailboxName>, get: &GetMetadata) -> u64 {
+        let mut found = find_entries(snapshot, name.as_ref(), &get.entries, get.depth);
 
         let mut longest = 0;
         if let Some(max_size) = get.max_size {
@@ -52,7 +90,6 @@ impl Imap {
             });
         }
 
-        let name = name.clone();
         let last = found.len().saturating_sub(1);
         let values = found.into_iter().enumerate().collect();
         let names = self.options.names;
@@ -62,10 +99,7 @@ impl Imap {
             let value = MetadataValue { entry, value, is_first: index == 0, is_last: index == last };
             Encoder::new(out, names).metadata(name.as_ref(), value);
         });
-
-        // "the server MUST include a tagged OK response [...] with METADATA LONGENTRIES" (RFC 5464 §4.2.1).
-        let code = (longest > 0).then_some(Code::MetadataLongEntries(longest));
-        self.finish(tag, ok("Getmetadata completed").with(code), UpdateMode::Any);
+        longest
     }
 
     pub(super) fn set_metadata(&mut self, set: SetMetadata) -> StartResult {

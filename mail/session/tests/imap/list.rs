@@ -88,12 +88,12 @@ fn list_extended_selects_and_returns_subscriptions() {
         "
         C: a LIST (SUBSCRIBED) \"\" *
         S: * LIST (\\HasNoChildren \\Subscribed) \"/\" \"Archive/2024\"
-        S: * LIST (\\NonExistent \\Noselect \\HasNoChildren \\Subscribed) \"/\" \"Gone/Deep\"
+        S: * LIST (\\NonExistent \\HasNoChildren \\Subscribed) \"/\" \"Gone/Deep\"
         S: * LIST (\\HasNoChildren \\Subscribed) \"/\" \"INBOX\"
         S: a OK List completed
         C: b LIST (SUBSCRIBED RECURSIVEMATCH) \"\" %
-        S: * LIST (\\NonExistent \\Noselect \\HasChildren) \"/\" \"Archive\" (\"CHILDINFO\" (\"SUBSCRIBED\"))
-        S: * LIST (\\NonExistent \\Noselect \\HasNoChildren) \"/\" \"Gone\" (\"CHILDINFO\" (\"SUBSCRIBED\"))
+        S: * LIST (\\NonExistent \\HasChildren) \"/\" \"Archive\" (\"CHILDINFO\" (\"SUBSCRIBED\"))
+        S: * LIST (\\NonExistent \\HasNoChildren) \"/\" \"Gone\" (\"CHILDINFO\" (\"SUBSCRIBED\"))
         S: * LIST (\\HasNoChildren \\Subscribed) \"/\" \"INBOX\"
         S: b OK List completed
         C: c LIST \"\" (INBOX Sent) RETURN (SUBSCRIBED CHILDREN)

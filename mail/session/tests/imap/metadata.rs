@@ -31,6 +31,26 @@ fn metadata_changes_are_visible_to_other_sessions() {
 }
 
 #[test]
+fn a_pattern_gets_the_metadata_of_each_mailbox_that_matches() {
+    check(
+        "
+        C: a CREATE Work/Old
+        S: a OK ...
+        C: b SETMETADATA Work/Old (/private/comment \"old\")
+        S: b OK ...
+        C: c GETMETADATA \"*O*\" (/private/comment)
+        S: * METADATA \"INBOX\" (/private/comment NIL)
+        S: * METADATA \"Work/Old\" (/private/comment \"old\")
+        S: c OK Getmetadata completed
+        C: d GETMETADATA (MAXSIZE 2) \"Work/%\" (/private/comment)
+        S: d OK [METADATA LONGENTRIES 3] Getmetadata completed
+        C: e GETMETADATA \"None/%\" (/private/comment)
+        S: e OK Getmetadata completed
+        ",
+    );
+}
+
+#[test]
 fn depth_and_maxsize_choose_among_values() {
     check(
         "

@@ -132,6 +132,59 @@ fn subscribed_shared_mailboxes_are_listed_even_if_unreachable() {
 }
 
 #[test]
+fn the_owner_answers_for_subscribed_shared_mailboxes() {
+    let mut world = shared_by_bob("lr");
+    world.bob().create("Plans/Old");
+    world.bob().share("Plans/Old", "ada@example.org", "lr");
+    check_in(
+        &mut world,
+        "
+        C: a SUBSCRIBE shared/bob@example.org/Plans
+        S: a OK Subscribed
+        C: b LIST (SUBSCRIBED) \"\" * RETURN (CHILDREN STATUS (MESSAGES UNSEEN))
+        S: * LIST (\\HasChildren \\Subscribed) \"/\" \"shared/bob@example.org/Plans\"
+        S: * STATUS \"shared/bob@example.org/Plans\" (MESSAGES 1 UNSEEN 1)
+        S: b OK List completed
+        C: c LIST (SUBSCRIBED RECURSIVEMATCH) \"\" shared/%
+        S: * LIST (\\HasNoChildren) \"/\" \"shared/bob@example.org\" (\"CHILDINFO\" (\"SUBSCRIBED\"))
+        S: c OK List completed
+        ",
+    );
+    world.others.unreachable.insert("bob@example.org".into());
+    check_in(
+        &mut world,
+        "
+        C: d LIST (SUBSCRIBED) \"\" *
+        S: * LIST (\\Subscribed) \"/\" \"shared/bob@example.org/Plans\"
+        S: d OK List completed
+        ",
+    );
+}
+
+#[test]
+fn a_guest_needs_no_right_to_store_no_flag_and_a_pattern_matches_only_what_is_shared() {
+    let mut world = shared_by_bob("lrs");
+    world.bob().create("Private");
+    check_in(
+        &mut world,
+        &format!(
+            "
+        C: a GETMETADATA \"shared/bob@example.org/P*\" /shared/comment
+        S: * METADATA \"shared/bob@example.org/Plans\" (/shared/comment NIL)
+        S: a OK Getmetadata completed
+        C: b SELECT shared/bob@example.org/Plans
+        {SELECTED}
+        S: b OK ...
+        C: c STORE 1 +FLAGS.SILENT ()
+        S: c OK ...
+        C: d STORE 1 +FLAGS.SILENT (\\Deleted)
+        S: d NO [NOPERM] Permission denied
+        "
+        ),
+    );
+}
+
+#[test]
 fn messages_are_copied_and_moved_into_another_users_mailbox() {
     let mut world = shared_by_bob("lri");
     for text in ["one", "two", "three"] {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use account::api::AccountResponse;
-use account::{Refused, Request, Scan, Snapshot};
+use account::{Change, Refused, Request, Scan, Snapshot};
 use model::MailboxId;
 
 use super::Backend;
@@ -118,8 +118,14 @@ impl VirtualUse {
 
         // The request may overtake the notice of another session's change.
         refresh_loaded(account).await;
+        let is_expunge = matches!(request, Request::Change(Change::Expunge { .. }));
         let response = mailbox.execute(request, send).await;
-        refresh_loaded(account).await;
+
+        // An expunge also drops the messages that no longer match, as in Dovecot.
+        let dropping = is_expunge.then_some(mailbox.id);
+        let _ = account
+            .refresh_virtual(move |mailbox| mailbox.view().map(|_| dropping == Some(mailbox.id)))
+            .await;
         response
     }
 }

@@ -195,3 +195,16 @@ fn messages_age_into_and_out_of_a_search_without_changing() {
     node.save(ADA, "INBOX", "Subject: 2\r\n\r\n");
     assert_eq!([120, 160, 200, 280, 160].map(count_after), [1, 2, 1, 0, 2]);
 }
+
+#[test]
+fn a_message_that_no_longer_matches_leaves_at_an_expunge_and_stays_in_its_mailbox() {
+    let mut node = Node::start();
+    node.restart_adding(FLAGGED);
+    let mut client = session(&node);
+    append(&mut client, "INBOX", 1);
+    client.request("SELECT Flagged");
+
+    assert!(!(client.request("STORE 1 -FLAGS (\\Flagged)") + &client.request("NOOP")).contains("EXPUNGE"));
+    assert!(client.request("EXPUNGE").contains("* 1 EXPUNGE"));
+    assert!(client.request("STATUS INBOX (MESSAGES)").contains("MESSAGES 1"));
+}

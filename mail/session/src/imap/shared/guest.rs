@@ -281,8 +281,9 @@ impl Guest {
                 edit.edit = FlagEdit::ReplaceWithin(rights);
             }
             FlagEdit::Add | FlagEdit::Remove => {
+                let names_flags = !edit.flags.is_empty();
                 edit.flags.retain(|flag| rights.contains(Right::to_change(flag)));
-                if edit.flags.is_empty() {
+                if names_flags && edit.flags.is_empty() {
                     return Err(denied());
                 }
             }

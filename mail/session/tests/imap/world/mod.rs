@@ -14,6 +14,7 @@ use account::snapshot::quota::QuotaLimits;
 use account::snapshot::{MailboxEntry, MessageView, Snapshot};
 use bytes::Bytes;
 use codec::imap::MailboxNaming;
+use message::collation::Accents;
 use message::search::Needle;
 use model::{
     AccountId, ContentId, EntryId, Flag, Keyword, MailboxId, MailboxName, MessageId, ModSeq, SiteId,
@@ -708,10 +709,10 @@ fn evaluate(query: &Query, view: &MessageView, wire: &[u8]) -> bool {
         Query::Or(any) => any.iter().any(|query| evaluate(query, view, wire)),
         Query::Not(query) => !evaluate(query, view, wire),
         Query::Header { name, contains } => {
-            Needle::new(contains).is_in_field(message.root.header.of(wire), name.as_bytes())
+            Needle::new(contains, Accents::Matter).is_in_field(message.root.header.of(wire), name.as_bytes())
         }
-        Query::Body(text) => Needle::new(text).is_in_body(&message.root, &mut &*wire),
-        Query::Text(text) => Needle::new(text).is_in_message(&message.root, &mut &*wire),
+        Query::Body(text) => Needle::new(text, Accents::Matter).is_in_body(&message.root, &mut &*wire),
+        Query::Text(text) => Needle::new(text, Accents::Matter).is_in_message(&message.root, &mut &*wire),
         Query::SentFrom(day) => sent(&message).is_some_and(|sent| sent >= *day),
         Query::SentBefore(day) => sent(&message).is_some_and(|sent| sent < *day),
         other => panic!("{other:?} is decided without the bytes"),

@@ -42,6 +42,12 @@ impl Importer {
                 .map(|url| url.split('/').take(3).collect::<Vec<_>>().join("/"));
             self.out.put("search.engine", if cluster.is_some() { "opensearch" } else { "embedded" });
             self.out.put_some("search.url", cluster);
+
+            let filters =
+                ["fts_filters", "language_filters"].map(|key| self.conf.get(key).unwrap_or_default());
+            if filters.iter().any(|filters| filters.contains("normalizer-icu")) {
+                self.out.put("search.ignore_accents", true);
+            }
         }
 
         if self.has_plugin("push_notification") {

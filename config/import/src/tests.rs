@@ -124,6 +124,7 @@ fn a_node_does_not_start_with_a_location_whose_uids_it_would_lose() {
 fn search_push_and_workarounds_are_translated() {
     let (config, unsupported) = with(
         "mail_plugins = fts fts_elastic notify push_notification imap_zlib;plugin {;fts = elastic;\
+        fts_filters = normalizer-icu snowball;\
         fts_elastic = debug url=http://search.example.org:9200/m/;\
         push_notification_driver = ox:url=http://push.example.org/in?a=b user_from_metadata;};\
         protocol imap {;imap_client_workarounds = tb-lsub-flags delay-newmail;};\
@@ -132,6 +133,7 @@ fn search_push_and_workarounds_are_translated() {
     let url = |text: &str| Some(config::DatabaseUrl(auth::passdb::SecretText::Inline(text.to_owned())));
     assert_eq!(unsupported, "");
     assert_eq!(config.search.url, url("http://search.example.org:9200"));
+    assert!(config.search.ignore_accents);
     assert_eq!(config.events.webhook[0].url, url("http://push.example.org/in?a=b"));
     assert_eq!((config.quirks.imap_workarounds.len(), config.quirks.pop3_workarounds.len()), (2, 2));
 }

@@ -1,4 +1,4 @@
-//! `[search]`: the full-text index.
+//! `[search]`: what searches match, and the full-text index.
 
 use std::path::PathBuf;
 
@@ -10,6 +10,8 @@ use crate::value::{DatabaseUrl, SearchEngine, Size};
 section! {
     /// `[search]`
     Search requires [] {
+        /// Whether searches ignore accents, so that "Jerome" finds "Jérôme". Set it alike on all nodes.
+        ignore_accents: bool = false,
         /// "embedded" keeps an index in node.state_dir for each account that searches. "opensearch" keeps one
         /// for all nodes in OpenSearch or Elasticsearch. With "none", every search reads the messages.
         engine: SearchEngine = SearchEngine::Embedded,

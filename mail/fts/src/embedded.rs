@@ -47,6 +47,15 @@ impl Embedded {
         self.root.join(format!("{account}.{VERSION}"))
     }
 
+    /// Removes the indexes that earlier releases have built.
+    fn remove_outdated(&self, account: AccountId) -> nfs_compat::Result<()> {
+        (1..VERSION).try_for_each(|version| {
+            let index = self.root.join(format!("{account}.{version}"));
+            self.sizes.lock().remove(&index);
+            self.remove_index(&index)
+        })
+    }
+
     fn files(&self, directory: &Path) -> Vec<PathBuf> {
         self.fs
             .read_dir(directory)
@@ -102,11 +111,16 @@ impl Engine for Embedded {
     fn open(&self, account: AccountId) -> Result<Box<dyn Documents>, IndexError> {
         let directory = CheckedDirectory { fs: Arc::clone(&self.fs), path: self.path(account) };
         let exists = self.fs.set_modified(&directory.path.join(META), (self.clock)()).is_ok();
+        if !exists {
+            self.remove_outdated(account)?;
+        }
+
         let searcher = if exists { Some(searcher_of(&Index::open(directory.clone())?)?) } else { None };
         Ok(Box::new(EmbeddedDocuments { engine: self.clone(), directory, searcher: RwLock::new(searcher) }))
     }
 
     fn remove(&self, account: AccountId) -> Result<(), IndexError> {
+        self.remove_outdated(account)?;
         self.sizes.lock().remove(&self.path(account));
         Ok(self.remove_index(&self.path(account))?)
     }

@@ -6,6 +6,7 @@
 //! - in bodies, a fixed third of all 5-grams, which tell apart words that consist of common trigrams;
 //! - for CJK, which has no word breaks, all characters and a fixed third of all pairs.
 
+use message::collation::Accents;
 use message::search::Region;
 use unicode_normalization::char::canonical_combining_class;
 
@@ -28,7 +29,8 @@ struct GramWindow {
 
 impl GramWindow {
     fn push(&mut self, region: Region, text: &str, mut emit: impl FnMut(u64)) {
-        for letter in text.chars() {
+        // The terms are the same whether or not searches ignore accents.
+        for letter in text.chars().filter_map(|letter| Accents::Ignored.searched(letter)) {
             if letter.is_ascii() && !letter.is_ascii_alphanumeric() {
                 self.len = 0;
                 continue;
@@ -129,6 +131,7 @@ mod tests {
                 .flat_map(|len| text.windows(len))
                 .all(|piece| is_candidate(&String::from_iter(piece)))
         );
+        assert!(is_candidate("Gro\u{ad}ßere Cafe-creme") && is_candidate("grøßere"));
         assert!(!["bahnhof", "大", "пока", "xyz"].into_iter().any(is_candidate));
     }
 }

@@ -23,7 +23,7 @@ pub use embedded::Embedded;
 pub use opensearch::OpenSearch;
 
 /// Part of the name of every index. Raise it when the terms of a message change, also through `message`.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 pub struct Document {
     pub key: u64,

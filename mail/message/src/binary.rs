@@ -32,13 +32,7 @@ pub struct EncodedPiece {
 
 impl EncodedPiece {
     pub fn decode(&self, encoded: &[u8]) -> Vec<u8> {
-        let Some(encoding) = self.encoding else { return BINARY_FIELD.to_vec() };
-        let mut decoded = Vec::with_capacity(encoded.len());
-        encoding.decode(encoded, &mut |chunk| {
-            decoded.extend_from_slice(chunk);
-            true
-        });
-        decoded
+        self.encoding.map_or_else(|| BINARY_FIELD.to_vec(), |encoding| encoding.decode_piece(encoded))
     }
 }
 
@@ -97,10 +91,10 @@ impl DecodedLayout {
     fn add(&mut self, source: &mut dyn Source, range: std::ops::Range<u64>, encoding: TransferEncoding) {
         let mut rest = Span { offset: range.start, len: range.end.saturating_sub(range.start) };
         while let input @ [_, ..] = source.piece_of(Span { len: rest.len.min(PIECE_BYTES as u64), ..rest }) {
-            let len =
-                if (input.len() as u64) < rest.len { encoding.independent_len(input) } else { input.len() };
+            let is_last = input.len() as u64 == rest.len;
+            let len = if is_last { encoding.unpadded_len(input) } else { encoding.independent_len(input) };
             self.push(Span { len: len as u64, ..rest }, Some(encoding), &input[..len]);
-            rest = rest.after(len);
+            rest = rest.after(if is_last { input.len() } else { len });
         }
     }
 
@@ -154,6 +148,20 @@ mod tests {
                 assert!(decoded(&stored) == *message, "{size} bytes in steps of {step}");
             }
         }
+    }
+
+    #[test]
+    fn a_quoted_name_of_an_encoding_is_understood() {
+        let decoded = decoded(b"Content-Transfer-Encoding: \"base64\"\r\n\r\naGk=");
+        assert_eq!(decoded, [BINARY_FIELD, b"\r\nhi"].concat());
+    }
+
+    #[test]
+    fn the_padding_of_quoted_printable_lines_is_dropped() {
+        let lines = "a  \r\nb=20 \r\n".repeat(50_000);
+        let wire = format!("Content-Transfer-Encoding: quoted-printable\r\n\r\n{lines} ");
+        let expected = [BINARY_FIELD, b"\r\n", "a\r\nb \r\n".repeat(50_000).as_bytes()].concat();
+        assert!(decoded(wire.as_bytes()) == expected);
     }
 
     #[test]

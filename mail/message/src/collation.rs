@@ -8,18 +8,50 @@ use unicode_normalization::UnicodeNormalization;
 /// Returns the canonical form of `text` for comparison.
 pub fn folded(text: &str) -> String {
     let mut folded = Vec::with_capacity(text.len());
-    fold(text, &mut folded);
+    fold(text, &mut folded, Some);
     String::from_utf8(folded).unwrap_or_default()
 }
 
-/// Appends the folded form of `text`.
-pub(crate) fn fold(mut text: &str, out: &mut Vec<u8>) {
+/// Whether a search tells `e` from `é`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Accents {
+    #[default]
+    Matter,
+    Ignored,
+}
+
+impl Accents {
+    /// What a search compares in place of a folded character.
+    pub fn searched(self, letter: char) -> Option<char> {
+        match (self, letter) {
+            _ if is_invisible(letter) => None,
+            (Self::Matter, _) => Some(letter),
+            // The marks of other scripts, such as kana or Devanagari, make a different letter.
+            (Self::Ignored, '\u{300}'..='\u{36f}') => None,
+            // Unicode does not decompose letters with a stroke.
+            (Self::Ignored, 'Đ') => Some('D'),
+            (Self::Ignored, 'Ħ') => Some('H'),
+            (Self::Ignored, 'Ł') => Some('L'),
+            (Self::Ignored, 'Ø') => Some('O'),
+            (Self::Ignored, 'Ŧ') => Some('T'),
+            (Self::Ignored, _) => Some(letter),
+        }
+    }
+}
+
+/// Soft hyphens and characters of zero width.
+pub(crate) fn is_invisible(letter: char) -> bool {
+    matches!(letter, '\u{ad}' | '\u{34f}' | '\u{200b}' | '\u{200c}' | '\u{2060}' | '\u{feff}')
+}
+
+/// Appends the folded form of `text`. `adjust` may drop or replace what characters beyond ASCII are folded to.
+pub(crate) fn fold(mut text: &str, out: &mut Vec<u8>, adjust: impl Fn(char) -> Option<char>) {
     let mut buffer = [0; 4];
     while !text.is_empty() {
         let (ascii, rest) = text.split_at(encoding_rs::Encoding::ascii_valid_up_to(text.as_bytes()));
         out.extend(ascii.bytes().map(|byte| if byte == b'\t' { b' ' } else { byte.to_ascii_uppercase() }));
         let (other, rest) = rest.split_at(rest.bytes().take_while(|byte| !byte.is_ascii()).count());
-        for character in other.chars().map(title_case).nfkd() {
+        for character in other.chars().map(title_case).nfkd().filter_map(&adjust) {
             out.extend_from_slice(character.encode_utf8(&mut buffer).as_bytes());
         }
         text = rest;

@@ -3,12 +3,12 @@
 //! Mail is often damaged, so decoding is best-effort and never fails. Invalid base64 octets are skipped, an
 //! `=` that starts no escape is kept, and unknown charsets are decoded as lossy UTF-8.
 
+use crate::Span;
 use crate::source::{PIECE_BYTES_MIN, Source};
-use crate::{MimePart, Span};
 
 pub use crate::charset::{Charset, CharsetDecoder, charset, knows_charset, to_text, undeclared};
 
-/// Target size of an output chunk.
+/// The most input that is decoded at a time.
 const PIECE_BYTES: usize = 8 << 10;
 /// The longest quoted-printable escape that is recognized across pieces: `=`, trailing blanks and a line end.
 const ESCAPE_BYTES_MAX: usize = 1000;
@@ -34,18 +34,29 @@ impl TransferEncoding {
 
     /// Decodes `body` and passes each chunk to `consume`. Stops when `consume` returns `false`.
     pub fn decode(self, mut body: &[u8], take: &mut dyn FnMut(&[u8]) -> bool) {
-        let all = Span { offset: 0, len: body.len() as u64 };
-        self.decode_span(&mut body, all, take);
+        let mut decoder = TransferDecoder::new(self, Span { offset: 0, len: body.len() as u64 });
+        while decoder.next(&mut body).is_some_and(&mut *take) {}
+    }
+
+    /// Decodes a part of a body that [`Self::independent_len`] or [`Self::unpadded_len`] has measured.
+    pub(crate) fn decode_piece(self, input: &[u8]) -> Vec<u8> {
+        let mut decoded = Vec::with_capacity(input.len());
+        match self {
+            Self::Identity => decoded.extend_from_slice(input),
+            Self::QuotedPrintable => quoted_printable(input, &mut decoded),
+            Self::Base64 => base64(input, &mut Base64Group::default(), &mut decoded),
+        }
+        decoded
     }
 
     /// The length of a prefix of `input` that decodes independently of what follows it.
     pub(crate) fn independent_len(self, input: &[u8]) -> usize {
         let len = match self {
             Self::Identity => None,
-            // An escape near the end may be incomplete.
-            Self::QuotedPrintable => {
-                memchr::memrchr(b'=', input).filter(|at| at + ESCAPE_BYTES_MAX >= input.len())
-            }
+            // In an overlong line, an escape near the end may be incomplete.
+            Self::QuotedPrintable => memchr::memrchr(b'\n', input)
+                .map(|at| at + 1)
+                .or_else(|| memchr::memrchr(b'=', input).filter(|at| at + ESCAPE_BYTES_MAX >= input.len())),
             Self::Base64 => {
                 let start = memchr::memrchr(b'=', input).unwrap_or(0);
                 let digits = (start..input.len()).filter(|at| base64_value(input[*at]).is_some());
@@ -56,65 +67,51 @@ impl TransferEncoding {
         len.filter(|len| *len > 0).unwrap_or(input.len())
     }
 
-    /// Like `decode`, but reads the body from a `Source`.
-    pub(crate) fn decode_span(
-        self,
-        source: &mut dyn Source,
-        mut body: Span,
-        take: &mut dyn FnMut(&[u8]) -> bool,
-    ) {
-        let mut pieces = ChunkSink::new(take);
-        let mut group = (0, 0);
-        while let mut input @ [_, ..] = source.piece_of(body) {
-            if self == Self::QuotedPrintable && (input.len() as u64) < body.len {
-                input = &input[..self.independent_len(input)];
-            }
+    /// The length of a body's last piece without the white space that its last line gained in transit.
+    pub(crate) fn unpadded_len(self, input: &[u8]) -> usize {
+        match self {
+            Self::QuotedPrintable => without_padding(input).len(),
+            Self::Identity | Self::Base64 => input.len(),
+        }
+    }
+}
 
-            let more = match self {
-                Self::Identity => input.chunks(PIECE_BYTES).all(&mut *pieces.consume),
-                Self::QuotedPrintable => quoted_printable(input, &mut pieces),
-                Self::Base64 => base64(input, &mut group, &mut pieces),
-            };
-            if !more {
-                return;
-            }
-            body = body.after(input.len());
+/// Decodes a body piece by piece.
+pub(crate) struct TransferDecoder {
+    encoding: TransferEncoding,
+    rest: Span,
+    group: Base64Group,
+    decoded: Vec<u8>,
+}
+
+impl TransferDecoder {
+    pub(crate) fn new(encoding: TransferEncoding, body: Span) -> Self {
+        Self { encoding, rest: body, group: Base64Group::default(), decoded: Vec::new() }
+    }
+
+    /// Returns the next piece, which may be empty, or `None` at the end.
+    pub(crate) fn next<'a>(&'a mut self, source: &'a mut dyn Source) -> Option<&'a [u8]> {
+        let mut input = source.piece_of(Span { len: self.rest.len.min(PIECE_BYTES as u64), ..self.rest });
+        if input.is_empty() {
+            return None;
         }
 
-        pieces.flush();
-    }
-}
+        let is_last = input.len() as u64 == self.rest.len;
+        if self.encoding == TransferEncoding::QuotedPrintable && !is_last {
+            input = &input[..self.encoding.independent_len(input)];
+        }
+        self.rest = self.rest.after(input.len());
+        if is_last {
+            input = &input[..self.encoding.unpadded_len(input)];
+        }
 
-/// Decodes the transfer encoding and the charset of a part. Stops when `take` returns `false`.
-pub(crate) fn text_of(part: &MimePart, source: &mut dyn Source, take: &mut dyn FnMut(&str) -> bool) {
-    let mut text =
-        CharsetDecoder::new(charset(part.mime.content_type.param("charset").unwrap_or(b"us-ascii")));
-    let transfer = TransferEncoding::named(part.mime.encoding.as_deref());
-    transfer.decode_span(source, part.body, &mut |piece| take(text.push(piece, false)));
-    take(text.push(b"", true));
-}
-
-/// Buffers decoded octets and passes them to a callback in chunks.
-struct ChunkSink<'t> {
-    piece: Vec<u8>,
-    consume: &'t mut dyn FnMut(&[u8]) -> bool,
-}
-
-impl<'t> ChunkSink<'t> {
-    fn new(consume: &'t mut dyn FnMut(&[u8]) -> bool) -> Self {
-        Self { piece: Vec::new(), consume }
-    }
-
-    /// Returns `false` if the callback wants no more output.
-    fn push(&mut self, bytes: &[u8]) -> bool {
-        self.piece.extend_from_slice(bytes);
-        self.piece.len() < PIECE_BYTES || self.flush()
-    }
-
-    fn flush(&mut self) -> bool {
-        let more = self.piece.is_empty() || (self.consume)(&self.piece);
-        self.piece.clear();
-        more
+        self.decoded.clear();
+        match self.encoding {
+            TransferEncoding::Identity => return Some(input),
+            TransferEncoding::QuotedPrintable => quoted_printable(input, &mut self.decoded),
+            TransferEncoding::Base64 => base64(input, &mut self.group, &mut self.decoded),
+        }
+        Some(&self.decoded)
     }
 }
 
@@ -130,11 +127,16 @@ fn base64_value(byte: u8) -> Option<u32> {
     Some(u32::from(value))
 }
 
-/// Decodes base64. `group` carries the leftover bits and their count between calls. Returns `false` if the
-/// callback wants no more output.
-fn base64(body: &[u8], group: &mut (u32, u32), pieces: &mut ChunkSink<'_>) -> bool {
-    let (mut bits, mut count) = *group;
-    for &byte in body {
+/// The bits of base64 that do not yet fill an octet.
+#[derive(Clone, Copy, Default)]
+struct Base64Group {
+    bits: u32,
+    count: u32,
+}
+
+fn base64(input: &[u8], group: &mut Base64Group, decoded: &mut Vec<u8>) {
+    let Base64Group { mut bits, mut count } = *group;
+    for &byte in input {
         if byte == b'=' {
             // Padding ends a group. Keep going, because the body may be several encodings concatenated.
             bits = 0;
@@ -149,14 +151,10 @@ fn base64(body: &[u8], group: &mut (u32, u32), pieces: &mut ChunkSink<'_>) -> bo
             count -= 8;
             let [.., octet] = (bits >> count).to_be_bytes();
             bits &= (1 << count) - 1;
-            if !pieces.push(&[octet]) {
-                return false;
-            }
+            decoded.push(octet);
         }
     }
-
-    *group = (bits, count);
-    true
+    *group = Base64Group { bits, count };
 }
 
 fn hex(high: Option<&u8>, low: Option<&u8>) -> Option<u8> {
@@ -165,36 +163,34 @@ fn hex(high: Option<&u8>, low: Option<&u8>) -> Option<u8> {
     u8::try_from(high * 16 + low).ok()
 }
 
-/// Decodes quoted-printable. Returns `false` if the callback wants no more output.
-fn quoted_printable(body: &[u8], pieces: &mut ChunkSink<'_>) -> bool {
-    let mut rest = body;
-    while !rest.is_empty() {
-        let plain = rest.get(..PIECE_BYTES).unwrap_or(rest);
-        let plain = memchr::memchr(b'=', plain).unwrap_or(plain.len());
-        let (text, escape) = rest.split_at_checked(plain).unwrap_or((rest, b""));
-        if !pieces.push(text) {
-            return false;
-        }
-        rest = escape;
-        if rest.first() != Some(&b'=') {
+fn quoted_printable(mut rest: &[u8], decoded: &mut Vec<u8>) {
+    while let Some(at) = memchr::memchr2(b'=', b'\r', rest) {
+        let (text, special) = rest.split_at(at);
+        if let Some(after) = special.strip_prefix(b"\r\n") {
+            decoded.extend_from_slice(without_padding(text));
+            decoded.extend_from_slice(b"\r\n");
+            rest = after;
             continue;
         }
 
-        if let Some(octet) = hex(rest.get(1), rest.get(2)) {
-            if !pieces.push(&[octet]) {
-                return false;
-            }
-            rest = rest.get(3..).unwrap_or_default();
-        } else if let Some(after) = soft_break(rest) {
-            rest = after;
+        decoded.extend_from_slice(text);
+        rest = if let Some(octet) = hex(special.get(1), special.get(2)).filter(|_| special[0] == b'=') {
+            decoded.push(octet);
+            &special[3..]
+        } else if let Some(after) = soft_break(special) {
+            after
         } else {
-            if !pieces.push(b"=") {
-                return false;
-            }
-            rest = rest.get(1..).unwrap_or_default();
-        }
+            decoded.push(special[0]);
+            &special[1..]
+        };
     }
-    true
+    decoded.extend_from_slice(rest);
+}
+
+/// White space at the end of a line was added in transit (RFC 2045 §6.7, rule 3).
+fn without_padding(line: &[u8]) -> &[u8] {
+    let padding = line.iter().rev().take_while(|byte| matches!(byte, b' ' | b'\t')).count();
+    &line[..line.len() - padding]
 }
 
 /// Strips a soft line break: `=`, any white space added in transit, and the line ending (RFC 2045 §6.7).
@@ -244,6 +240,13 @@ mod tests {
         assert_eq!(decoded(TransferEncoding::Base64, b"SGVs\r\nbG8s!IHdvcmxk\r\n"), b"Hello, world");
         assert_eq!(decoded(TransferEncoding::Base64, b"SGk=SGk="), b"HiHi");
         assert_eq!(decoded(TransferEncoding::Base64, b"SGk"), b"Hi");
+    }
+
+    #[test]
+    fn quoted_printable_drops_white_space_at_the_end_of_a_line() {
+        let line = "one \t\r\ntwo=20 \r\nthree =\r\n\r\n";
+        let decoded = decoded(TransferEncoding::QuotedPrintable, (line.repeat(5000) + "end  ").as_bytes());
+        assert!(decoded == ("one\r\ntwo \r\nthree \r\n".repeat(5000) + "end").as_bytes());
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Properties of the message parser that must hold for any input. Used by the fuzzer and the tests.
 
+use crate::collation::Accents;
 use crate::source::{PIECE_BYTES_MIN, Source};
 use crate::{
     Content, Limits, Message, MimePart, SectionKind, Span, Subject, header, ids, parse, parse_source,
@@ -20,6 +21,7 @@ pub fn message(data: &[u8]) {
     check_wire(&wire, &tight);
     // The invariants must also hold for input that is not in wire form.
     check_wire(data, &Limits::default());
+    crate::html::visible_text(&String::from_utf8_lossy(data));
 }
 
 /// A source that always returns the smallest chunk allowed.
@@ -40,7 +42,7 @@ fn check_wire(wire: &[u8], limits: &Limits) {
     check_sections(&message, wire);
     check_header(wire);
 
-    let needle = search::Needle::new("Ä needle");
+    let needle = search::Needle::new("Ä needle", Accents::Matter);
     let found = needle.is_in_message(&message.root, &mut &*wire);
     assert_eq!(parse_source(&mut ShortPieces(wire), limits), message);
     assert_eq!(needle.is_in_message(&message.root, &mut ShortPieces(wire)), found);
@@ -136,7 +138,7 @@ mod tests {
                 let parsed = parse_source(&mut pieces, &Limits::default());
                 assert_eq!(parsed, parse(wire.as_bytes(), &Limits::default()));
                 assert!(
-                    search::Needle::new("ä needle").is_in_body(&parsed.root, &mut pieces),
+                    search::Needle::new("ä needle", Accents::Matter).is_in_body(&parsed.root, &mut pieces),
                     "{encoding} {length}"
                 );
             }

@@ -23,6 +23,7 @@ mod envelope;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod header;
+pub mod html;
 mod ids;
 mod mime;
 mod parse;
@@ -32,6 +33,7 @@ pub mod search;
 pub mod section;
 pub mod source;
 mod subject;
+mod text;
 mod token;
 pub mod wire;
 pub mod words;

@@ -132,7 +132,7 @@ impl MimeBuilder {
             b"type" => {
                 self.content_type.get_or_insert_with(|| ContentType::parse(&value()));
             }
-            b"transfer-encoding" => self.encoding = self.encoding.take().or_else(|| token(&value())),
+            b"transfer-encoding" => self.encoding = self.encoding.take().or_else(|| encoding_name(&value())),
             b"id" => {
                 self.id.get_or_insert_with(value);
             }
@@ -172,9 +172,13 @@ impl MimeBuilder {
     }
 }
 
-fn token(value: &[u8]) -> Option<Vec<u8>> {
+/// Some programs quote the name.
+fn encoding_name(value: &[u8]) -> Option<Vec<u8>> {
     let mut cursor = Cursor::new(value);
     cursor.skip_cfws();
+    if cursor.eat(b'"') {
+        cursor.skip_cfws();
+    }
     cursor.mime_token().map(<[u8]>::to_vec)
 }
 

@@ -1,16 +1,14 @@
 //! The first words of a message, which clients show in a message list (RFC 8970).
 
+use crate::MimePart;
+use crate::collation::is_invisible;
 use crate::source::Source;
-use crate::{MimePart, decode};
+use crate::text::{self, TextKind};
 
 /// RFC 8970 §3.3.
 const PREVIEW_CHARS: usize = 200;
-/// The most text that is examined. HTML mail often starts with long style sheets.
+/// The most text that is examined.
 const TEXT_BYTES_MAX: usize = 128 << 10;
-/// HTML elements whose content is left out.
-const HIDDEN: [&str; 5] = ["head", "title", "style", "script", "blockquote"];
-/// HTML elements that do not separate words.
-const INLINE: [&str; 8] = ["a", "b", "i", "u", "em", "font", "span", "strong"];
 
 /// Uses the first part with text that is not an attachment. Returns an empty string if there is none.
 pub fn preview(root: &MimePart, source: &mut dyn Source) -> String {
@@ -27,65 +25,54 @@ pub fn preview(root: &MimePart, source: &mut dyn Source) -> String {
         .unwrap_or_default()
 }
 
+/// Quoted text is used only if there is no other.
 fn of_part(part: &MimePart, source: &mut dyn Source) -> String {
-    let is_html = part.mime.content_type.is("text", "html");
-    let mut text = String::new();
-    if is_html || part.mime.content_type.is("text", "plain") {
-        decode::text_of(part, source, &mut |piece| {
-            text.push_str(piece);
-            text.len() < TEXT_BYTES_MAX
-        });
+    let kind = &part.mime.content_type;
+    if !kind.is("text", "html") && !kind.is("text", "plain") {
+        return String::new();
     }
 
-    if is_html {
-        return first_words(html_escape::decode_html_entities(&without_tags(&text)).lines());
-    }
-    let unquoted = first_words(text.lines().filter(|line| !line.starts_with('>')));
-    if unquoted.is_empty() { first_words(text.lines()) } else { unquoted }
+    let mut ordinary = String::new();
+    let mut quoted = String::new();
+    text::read(part, source, &mut |kind, piece| {
+        match kind {
+            TextKind::Ordinary => ordinary.push_str(piece),
+            TextKind::Quoted if quoted.len() < TEXT_BYTES_MAX => quoted.push_str(piece),
+            TextKind::Quoted | TextKind::Links => {}
+        }
+        ordinary.len() < TEXT_BYTES_MAX
+    });
+
+    let unquoted = first_words(ordinary.lines().filter(|line| !line.starts_with('>')));
+    if unquoted.is_empty() { first_words(ordinary.lines().chain([quoted.as_str()])) } else { unquoted }
 }
 
 fn first_words<'a>(lines: impl Iterator<Item = &'a str>) -> String {
-    // Newsletters pad their first line with invisible characters.
-    let is_padding =
-        |letter: char| matches!(letter, '\u{ad}' | '\u{34f}' | '\u{200b}' | '\u{200c}' | '\u{feff}');
     let words =
         lines.flat_map(|line| line.split(|letter: char| letter.is_whitespace() || letter.is_control()));
-    let words = words.map(|word| word.trim_matches(is_padding)).filter(|word| !word.is_empty());
+    // Newsletters pad their first line with invisible characters.
+    let words = words.map(|word| word.trim_matches(is_invisible)).filter(|word| !word.is_empty());
     words.flat_map(|word| std::iter::once(' ').chain(word.chars())).skip(1).take(PREVIEW_CHARS).collect()
 }
 
-fn without_tags(mut html: &str) -> String {
-    let mut text = String::new();
-    let mut hidden = 0_usize;
-    while !html.is_empty() {
-        let (before, tag) = html.split_once('<').unwrap_or((html, ""));
-        if hidden == 0 {
-            text.push_str(before);
-        }
-        if !tag.starts_with(|first: char| first.is_ascii_alphabetic() || "/!?".contains(first)) {
-            if hidden == 0 && !tag.is_empty() {
-                text.push('<');
-            }
-            html = tag;
-            continue;
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Limits, parse};
 
-        html = tag.split_once(if tag.starts_with("!--") { "-->" } else { ">" }).map_or("", |(_, rest)| rest);
-        let name = tag
-            .trim_start_matches('/')
-            .split(|letter: char| !letter.is_ascii_alphanumeric())
-            .next()
-            .unwrap_or_default()
-            .to_ascii_lowercase();
-
-        if HIDDEN.contains(&name.as_str()) {
-            hidden = if tag.starts_with('/') { hidden.saturating_sub(1) } else { hidden + 1 };
-        } else if name == "body" {
-            hidden = 0;
-        }
-        if !INLINE.contains(&name.as_str()) {
-            text.push(' ');
+    #[test]
+    fn a_preview_has_the_first_words_that_a_reader_sees() {
+        let image = format!("<img src=\"data:{}\">Hello", "A".repeat(150_000));
+        for (kind, body) in [
+            ("html", "<a title=\"Shop > Sale\" href=\"x\">Hello</a>"),
+            ("html", &image),
+            ("html", "<blockquote>Hello</blockquote>"),
+            ("html", "<blockquote>Quoted</blockquote>&zwnj;&nbsp;Hello"),
+            ("plain", "> Quoted\r\nHello"),
+        ] {
+            let wire = format!("Content-Type: text/{kind}\r\n\r\n{body}");
+            let root = parse(wire.as_bytes(), &Limits::default()).root;
+            assert_eq!(preview(&root, &mut wire.as_bytes()), "Hello", "{body:.40}");
         }
     }
-    text
 }

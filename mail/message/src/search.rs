@@ -1,18 +1,18 @@
 //! Case-insensitive substring search in headers and bodies (RFC 3501 §6.4.4).
 //!
-//! The needle and the text are both folded with [`collation`](crate::collation). In headers, encoded words
-//! are decoded and runs of white space collapse to one space. In text parts, the transfer encoding and
-//! charset are decoded. The bodies of other parts are not searched.
+//! The needle and the text are both folded with [`collation`](crate::collation), and each run of white space
+//! counts as one space. In headers, encoded words are decoded. Of text parts, the [text](crate::text) that a
+//! reader sees is searched. The bodies of other parts are not.
 //!
 //! A match may span chunks and lines within one field or part. Memory use does not grow with the size of the
 //! part.
 
 use memchr::memmem::Finder;
 
-use crate::collation::{fold, folded};
+use crate::collation::{Accents, fold, folded};
 use crate::header::{self, Field};
 use crate::source::Source;
-use crate::{Content, Limits, MimePart, addresses, decode, words};
+use crate::{Content, Limits, MimePart, addresses, text, words};
 
 /// Fields whose addresses are also searched in their parsed envelope form (RFC 3501 §6.4.4).
 const ADDRESS_FIELDS: [&[u8]; 4] = [b"from", b"to", b"cc", b"bcc"];
@@ -21,26 +21,21 @@ const ADDRESS_FIELDS: [&[u8]; 4] = [b"from", b"to", b"cc", b"bcc"];
 #[derive(Clone, Debug)]
 pub struct Needle {
     finder: Finder<'static>,
-    /// The needle with runs of spaces collapsed, for header fields.
-    in_header: Finder<'static>,
+    accents: Accents,
+    /// If false, the white space in a text cannot change the result.
+    has_space: bool,
 }
 
 impl Needle {
-    pub fn new(text: &str) -> Self {
+    pub fn new(text: &str, accents: Accents) -> Self {
         let mut folded = Vec::new();
-        fold(text, &mut folded);
-        let finder = Finder::new(&folded).into_owned();
+        fold(text, &mut folded, |letter| accents.searched(letter));
         collapse_spaces(&mut folded);
-        Self { finder, in_header: Finder::new(&folded).into_owned() }
+        Self { finder: Finder::new(&folded).into_owned(), accents, has_space: folded.contains(&b' ') }
     }
 
     fn is_empty(&self) -> bool {
         self.finder.needle().is_empty()
-    }
-
-    /// Returns whether `text` contains the needle.
-    pub fn is_in(&self, text: &str) -> bool {
-        Window::new(&self.finder, false).push(text)
     }
 
     /// Implements IMAP's `HEADER name text`. An empty needle matches if the field exists.
@@ -51,7 +46,7 @@ impl Needle {
     }
 
     fn is_in_value(&self, value: &[u8]) -> bool {
-        let mut window = Window::new(&self.in_header, true);
+        let mut window = Window::new(self);
         words::decode_into(value.trim_ascii(), &mut |piece| {
             window.push(piece);
         });
@@ -77,8 +72,8 @@ impl Needle {
     }
 
     fn is_in_text(&self, part: &MimePart, source: &mut dyn Source) -> bool {
-        let mut window = Window::new(&self.finder, false);
-        decode::text_of(part, source, &mut |piece| !window.push(piece));
+        let mut window = Window::new(self);
+        text::read(part, source, &mut |_, piece| !window.push(piece));
         window.found
     }
 }
@@ -110,7 +105,7 @@ pub fn searchable_text(root: &MimePart, source: &mut dyn Source, take: &mut dyn 
         }
 
         if has_text(part) {
-            decode::text_of(part, source, &mut |piece| {
+            text::read(part, source, &mut |_, piece| {
                 take(Region::Body, &folded(piece));
                 true
             });
@@ -150,20 +145,28 @@ fn plain_addresses(field: &Field<'_>) -> Vec<Vec<u8>> {
 }
 
 fn collapse_spaces(text: &mut Vec<u8>) {
-    text.dedup_by(|next, before| *next == b' ' && *before == b' ');
+    let mut len = 0;
+    let mut is_after_space = false;
+    // This loop has no branch that depends on the text, which makes it several times faster.
+    for at in 0..text.len() {
+        let is_space = text[at].is_ascii_whitespace();
+        text[len] = if is_space { b' ' } else { text[at] };
+        len += usize::from(!(is_space & is_after_space));
+        is_after_space = is_space;
+    }
+    text.truncate(len);
 }
 
 /// A sliding window over folded text. It keeps the suffix in which a match could still start.
 struct Window<'n> {
-    finder: &'n Finder<'static>,
-    collapses_spaces: bool,
+    needle: &'n Needle,
     text: Vec<u8>,
     found: bool,
 }
 
 impl<'n> Window<'n> {
-    fn new(finder: &'n Finder<'static>, collapses_spaces: bool) -> Self {
-        Self { finder, collapses_spaces, text: Vec::new(), found: finder.needle().is_empty() }
+    fn new(needle: &'n Needle) -> Self {
+        Self { needle, text: Vec::new(), found: needle.is_empty() }
     }
 
     /// Searches the next chunk. Returns whether the needle has been found so far.
@@ -171,12 +174,15 @@ impl<'n> Window<'n> {
         if self.found {
             return true;
         }
-        fold(piece, &mut self.text);
-        if self.collapses_spaces {
+
+        let Needle { finder, accents, has_space } = self.needle;
+        fold(piece, &mut self.text, |letter| accents.searched(letter));
+        if *has_space {
             collapse_spaces(&mut self.text);
         }
-        self.found = self.finder.find(&self.text).is_some();
-        let keep = self.finder.needle().len().saturating_sub(1);
+        self.found = finder.find(&self.text).is_some();
+
+        let keep = finder.needle().len().saturating_sub(1);
         let drop = self.text.len().saturating_sub(keep);
         self.text.drain(..drop);
         self.found
@@ -188,26 +194,34 @@ mod tests {
     use super::*;
     use crate::{Limits, parse};
 
+    fn needle(text: &str) -> Needle {
+        Needle::new(text, Accents::Matter)
+    }
+
+    fn is_in(needle: &str, text: &str, accents: Accents) -> bool {
+        Needle::new(needle, accents).is_in_value(text.as_bytes())
+    }
+
     fn in_message(wire: &[u8], text: &str) -> bool {
-        Needle::new(text).is_in_message(&parse(wire, &Limits::default()).root, &mut &*wire)
+        needle(text).is_in_message(&parse(wire, &Limits::default()).root, &mut &*wire)
     }
 
     fn in_body(wire: &[u8], text: &str) -> bool {
-        Needle::new(text).is_in_body(&parse(wire, &Limits::default()).root, &mut &*wire)
+        needle(text).is_in_body(&parse(wire, &Limits::default()).root, &mut &*wire)
     }
 
     #[test]
     fn case_does_not_matter_in_any_script() {
-        assert!(Needle::new("JÜRGEN").is_in("xjürgeny"));
-        assert!(Needle::new("οδος").is_in("ΟΔΟΣ"));
-        assert!(Needle::new("").is_in("x"));
-        assert!(!Needle::new("a b").is_in("ab"));
+        assert!(is_in("JÜRGEN", "xjürgeny", Accents::Matter));
+        assert!(is_in("οδος", "ΟΔΟΣ", Accents::Matter));
+        assert!(is_in("", "x", Accents::Matter));
+        assert!(!is_in("a b", "ab", Accents::Matter));
     }
 
     #[test]
     fn header_fields_are_searched_decoded() {
         let header = b"Subject: =?utf-8?Q?Gr=C3=BC=C3=9Fe?= aus\r\n Wien\r\nX: y\r\n\r\nSubject: body\r\n";
-        let is_in = |text: &str, name: &[u8]| Needle::new(text).is_in_field(header, name);
+        let is_in = |text: &str, name: &[u8]| needle(text).is_in_field(header, name);
         assert!(is_in("grüße AUS wien", b"subject"));
         assert!(is_in("", b"x"));
         assert!(!is_in("", b"z"));
@@ -217,17 +231,42 @@ mod tests {
     #[test]
     fn a_subject_folded_with_a_tab_is_found_with_a_space() {
         let header = b"Subject: Report of\r\n\tMarch\r\n\r\n";
-        assert!(Needle::new("report of march").is_in_field(header, b"subject"));
-        assert!(Needle::new("of\tmarch").is_in_field(header, b"subject"));
+        assert!(needle("report of march").is_in_field(header, b"subject"));
+        assert!(needle("of\tmarch").is_in_field(header, b"subject"));
     }
 
     #[test]
     fn a_run_of_white_space_in_a_header_is_one_space() {
         let header = b"Subject: tax \r\n \t  return =?utf-8?Q?_due?=\r\n\r\n";
         for text in ["tax return due", "tax   return"] {
-            assert!(Needle::new(text).is_in_field(header, b"subject") && in_message(header, text), "{text}");
+            assert!(needle(text).is_in_field(header, b"subject") && in_message(header, text), "{text}");
         }
-        assert!(!in_body(b"\r\ntax   return", "tax return"));
+    }
+
+    #[test]
+    fn a_phrase_is_found_across_line_ends_and_tags() {
+        assert!(in_body(b"\r\nthe quarterly \r\n  report", "quarterly report"));
+        assert!(!in_body(b"\r\nquarterly\r\nreport", "quarterlyreport"));
+
+        let html = b"Content-Type: text/html\r\n\r\n<style>p { color: red }</style><p>Ihre &Uuml;ber&shy;weisung,\r\n\
+            <a href=\"https://bank.example/pay?a&amp;b\">order</a>&nbsp;<b>481</b>51</p><p>due</p>";
+        for text in ["Überweisung, order 48151 due", "bank.example/pay?a&b"] {
+            assert!(in_body(html, text), "{text}");
+        }
+        for text in ["color", "href", "Uuml", "51due"] {
+            assert!(!in_body(html, text), "{text}");
+        }
+    }
+
+    #[test]
+    fn accents_are_ignored_on_request() {
+        for (plain, accented) in
+            [("Jerome", "Jérôme"), ("Lodz", "Łódź"), ("soren", "Søren"), ("αθηνα", "Αθήνα")]
+        {
+            assert!(is_in(plain, accented, Accents::Ignored) && is_in(accented, plain, Accents::Ignored));
+            assert!(!is_in(plain, accented, Accents::Matter) && !is_in(accented, plain, Accents::Matter));
+        }
+        assert!(!is_in("ガス", "カス", Accents::Ignored));
     }
 
     #[test]
@@ -241,16 +280,16 @@ mod tests {
             ("Kim (Dr) Lee <k@x>", "kim lee <k@x>"),
             ("Shop [1] <kim@example.net>", "kim@example.net"),
         ] {
-            assert!(Needle::new(text).is_in_field(format!("Cc: {value}\r\n").as_bytes(), b"CC"), "{value}");
+            assert!(needle(text).is_in_field(format!("Cc: {value}\r\n").as_bytes(), b"CC"), "{value}");
         }
-        assert!(!Needle::new("missing").is_in_field(b"To: root (x)\r\n", b"to"));
+        assert!(!needle("missing").is_in_field(b"To: root (x)\r\n", b"to"));
     }
 
     #[test]
     fn bodies_are_searched_decoded() {
         let wire = b"Subject: top\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\nContent-Type: text/plain; charset=iso-8859-1\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\ncaf=\r\n=E9 noir\r\n--b\r\nContent-Type: application/x\r\n\r\nsecret\r\n--b\r\nContent-Type: text/html; name=\"Report\"\r\nContent-Transfer-Encoding: base64\r\n\r\nPGI+aGVs\r\nbG88L2I+\r\n--b--\r\n";
         assert!(in_body(wire, "CAFÉ NOIR"));
-        assert!(in_body(wire, "<b>hello"));
+        assert!(in_body(wire, "hello") && !in_body(wire, "<b>"));
         assert!(!in_body(wire, "report") && in_message(wire, "report"));
         assert!(!in_body(wire, "secret"));
         assert!(!in_body(wire, "top"));

@@ -26,7 +26,6 @@ mod foreverypart;
 #[doc(hidden)]
 pub mod fuzz;
 mod headers;
-mod html;
 mod include;
 mod index;
 mod lexer;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use memchr::memmem;
 use message::decode::{CharsetDecoder as Charset, TransferEncoding, charset};
-use message::{Content, Limits, Mime, Span, parse};
+use message::{Content, Limits, Mime, Span, html, parse};
 
 use crate::run::Run;
-use crate::{SieveError, html, text};
+use crate::{SieveError, text};
 
 /// Scripts see at most this many decoded octets of a part.
 pub(crate) const PART_BYTES_MAX: usize = 4 << 20;

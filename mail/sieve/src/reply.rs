@@ -175,7 +175,8 @@ mod tests {
         assert!(header.starts_with("Date: Thu, 01 Jan 1970 01:00:00 +0100\r\n"));
         let name = message.envelope.from[0].name.clone().unwrap();
         assert_eq!(message::words::decode(&name), "Ada Ü");
-        assert!(message::search::Needle::new("grüße").is_in_body(&message.root, &mut wire.as_slice()));
+        let needle = message::search::Needle::new("grüße", message::collation::Accents::Matter);
+        assert!(needle.is_in_body(&message.root, &mut wire.as_slice()));
     }
 
     #[test]

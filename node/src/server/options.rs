@@ -8,6 +8,7 @@ use account::owner::setup::Limits;
 use anyhow::Result;
 use auth::passdb::{ExternalOptions, UserSource};
 use config::{Config, Purpose};
+use message::collation::Accents;
 use model::{MailboxName, SpecialUse};
 use nfs_compat::{DiskFs, Fs};
 use store::dovecot::StoreKind;
@@ -59,6 +60,7 @@ pub fn limits(config: &Config) -> Limits {
             .collect(),
         purge_adopted: config.mail.purge_adopted,
         uidl_format: account::snapshot::uidl::UidlFormat::read(&config.quirks.pop3_uidl_format),
+        accents: if config.search.ignore_accents { Accents::Ignored } else { Accents::Matter },
         ..Limits::default()
     }
 }

@@ -89,6 +89,7 @@ impl Owner {
             Arc::clone(&self.bodies),
             self.setup.cache.clone(),
             Arc::clone(&self.recovery.suspects.read_failures),
+            self.setup.limits.accents,
         )
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use message::collation::Accents;
 use model::{AccountId, SiteId};
 use nfs_compat::{Fs, Space};
 use store::format::Format;
@@ -60,6 +61,7 @@ pub struct Limits {
     pub whole_checkpoint_bytes: u64,
     /// The POP3 UIDL format, which should match the previous server's.
     pub uidl_format: UidlFormat,
+    pub accents: Accents,
 }
 
 impl Default for Limits {
@@ -77,6 +79,7 @@ impl Default for Limits {
             purge_adopted: false,
             whole_checkpoint_bytes: 1 << 20,
             uidl_format: UidlFormat::default(),
+            accents: Accents::Matter,
         }
     }
 }

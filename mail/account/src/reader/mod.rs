@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use message::binary::DecodedLayout;
+use message::collation::Accents;
 use message::source::Source;
 use message::{Envelope, Limits, MimePart, Span};
 use model::MailboxId;
@@ -84,6 +85,7 @@ pub struct Reader {
     recent: Arc<RecentFields>,
     sort_cache: Arc<Mutex<SortCache>>,
     origins: Option<Arc<Origins>>,
+    accents: Accents,
 }
 
 /// Finds the real mailbox of a message in a virtual one.
@@ -102,6 +104,7 @@ impl Reader {
         bodies: Arc<source::BodySource>,
         cache: Option<Arc<FieldCache>>,
         read_failures: Arc<ReadFailures>,
+        accents: Accents,
     ) -> Self {
         Self {
             bodies,
@@ -110,6 +113,7 @@ impl Reader {
             recent: Arc::default(),
             sort_cache: Arc::default(),
             origins: None,
+            accents,
         }
     }
 

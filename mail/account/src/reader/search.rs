@@ -6,6 +6,7 @@
 //! - Searching a body adds nothing to the cache.
 
 use bytes::Bytes;
+use message::collation::Accents;
 use message::search::Needle;
 use message::{Envelope, Limits, MimePart};
 use model::MailboxId;
@@ -57,7 +58,7 @@ impl Reader {
         messages: &[MessageView],
         query: &Query,
     ) -> Vec<Result<bool, ReadError>> {
-        let prepared = PreparedQuery::of(query);
+        let prepared = PreparedQuery::of(query, self.accents);
         let headers = self.headers(now, mailbox, messages, prepared.fields());
         let each: Vec<_> = messages.iter().zip(headers).collect();
         let holds = |(message, header): &(&MessageView, Result<Bytes, ReadError>)| {
@@ -79,12 +80,13 @@ impl Reader {
 }
 
 impl Query {
-    /// Whether a message that is in no account matches.
+    /// Whether a message that is in no account matches. Accents always matter.
     pub fn matches(&self, message: &MessageView, body: Body) -> Result<bool, ReadError> {
         let header = body.read_header(PARSE_BYTES_MAX)?;
         let mut window = Some(Window::new(body, PARSE_BYTES_MAX));
         let open = &mut || window.take().ok_or(ReadError::Gone);
-        Search { open, message, header: &header, whole: None }.is_match(&PreparedQuery::of(self))
+        Search { open, message, header: &header, whole: None }
+            .is_match(&PreparedQuery::of(self, Accents::Matter))
     }
 }
 
@@ -105,14 +107,14 @@ enum PreparedQuery<'a> {
 }
 
 impl<'a> PreparedQuery<'a> {
-    fn of(query: &'a Query) -> Self {
+    fn of(query: &'a Query, accents: Accents) -> Self {
         match query {
-            Query::And(all) => Self::And(Self::cheapest_first(all)),
-            Query::Or(any) => Self::Or(Self::cheapest_first(any)),
-            Query::Not(query) => Self::Not(Box::new(Self::of(query))),
-            Query::Header { name, contains } => Self::Header(name, Needle::new(contains)),
-            Query::Body(text) => Self::Body(Needle::new(text)),
-            Query::Text(text) => Self::Text(Needle::new(text)),
+            Query::And(all) => Self::And(Self::cheapest_first(all, accents)),
+            Query::Or(any) => Self::Or(Self::cheapest_first(any, accents)),
+            Query::Not(query) => Self::Not(Box::new(Self::of(query, accents))),
+            Query::Header { name, contains } => Self::Header(name, Needle::new(contains, accents)),
+            Query::Body(text) => Self::Body(Needle::new(text, accents)),
+            Query::Text(text) => Self::Text(Needle::new(text, accents)),
             Query::SentFrom(day) => Self::Sent { day: *day, before: false },
             Query::SentBefore(day) => Self::Sent { day: *day, before: true },
             Query::All
@@ -130,8 +132,8 @@ impl<'a> PreparedQuery<'a> {
         }
     }
 
-    fn cheapest_first(queries: &'a [Query]) -> Vec<Self> {
-        let mut prepared: Vec<_> = queries.iter().map(Self::of).collect();
+    fn cheapest_first(queries: &'a [Query], accents: Accents) -> Vec<Self> {
+        let mut prepared: Vec<_> = queries.iter().map(|query| Self::of(query, accents)).collect();
         prepared.sort_by_key(Self::cost);
         prepared
     }

@@ -55,6 +55,18 @@ impl MailSource {
         self.texts.last().unwrap().clone()
     }
 
+    /// Markup that does not change the text.
+    fn html(&mut self, length: usize) -> String {
+        let text = self.text(length);
+        let written = |letter: char| match self.rng.random_range(0..12) {
+            0 => format!("&#{};", u32::from(letter)),
+            1 => format!("<b>{letter}</b>"),
+            2 => format!("<a href='bergra'>{letter}</a><!-- fixan -->&shy;"),
+            _ => letter.to_string(),
+        };
+        text.chars().map(written).collect()
+    }
+
     fn message(&mut self, depth: u8) -> String {
         let head = format!(
             "Subject:=?utf-8?b?{}?=\r\nFrom: {} <ada (work) @ example.org>\r\nContent-Type: ",
@@ -65,7 +77,7 @@ impl MailSource {
             0 => format!("text/plain; charset=utf-8\r\n\r\n{}\r\n", self.text(60)),
             1 => format!(
                 "text/html; charset=utf-8\r\nContent-Transfer-Encoding: base64\r\n\r\n{}\r\n",
-                STANDARD.encode(self.text(60))
+                STANDARD.encode(self.html(60))
             ),
             2 => format!(
                 "text/plain; charset=utf-8\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\n{}",
@@ -182,6 +194,44 @@ fn only_a_body_search_starts_indexing_and_the_index_goes_with_the_account() {
     assert_eq!(node.roost(&["index", "text", ADA, "--json"]).json()["indexed"], 40);
     node.roost(&["account", "delete", ADA, "--yes"]).ok();
     assert_eq!(index_files(&node), Vec::<PathBuf>::new());
+}
+
+#[test]
+fn the_scan_and_the_index_find_what_a_reader_sees_with_or_without_accents() {
+    let mut node = start("ignore_accents = false");
+    let html = "Subject: Jérôme\r\nContent-Type: text/html\r\n\r\n<p>&Uuml;berweisung an S&oslash;ren, order\r\n<b>48151</b>";
+    node.save(ADA, "INBOX", html);
+    let found = |node: &Node| {
+        let keys = [("BODY", "Überweisung"), ("BODY", "order 48151"), ("TEXT", "Jerome"), ("BODY", "Soren")];
+        keys.map(|(key, text)| {
+            session(node)
+                .request(&format!("SEARCH CHARSET UTF-8 {key} {}", literal(text)))
+                .contains("SEARCH 1\r")
+        })
+    };
+    assert_eq!(found(&node), [true, true, false, false]);
+
+    node.roost(&["index", "text", ADA]).ok();
+    assert_eq!(found(&node), [true, true, false, false]);
+
+    node.restart_with("ignore_accents = false", "ignore_accents = true");
+    assert_eq!(found(&node), [true; 4]);
+    assert_eq!(node.metric("roost_search_narrowed_total", ""), 4.0);
+}
+
+#[test]
+fn the_index_of_an_earlier_release_is_replaced() {
+    let mut node = start("");
+    node.save(ADA, "INBOX", "Subject: one\r\n\r\nneedle\r\n");
+    node.roost(&["index", "text", ADA]).ok();
+    node.stop();
+    let current = index_files(&node)[0].parent().unwrap().to_owned();
+    let earlier = current.with_extension("1");
+    std::fs::rename(&current, &earlier).unwrap();
+
+    node.start_again();
+    assert_eq!(node.roost(&["index", "text", ADA, "--json"]).json()["indexed"], 1);
+    assert!(current.exists() && !earlier.exists());
 }
 
 #[test]

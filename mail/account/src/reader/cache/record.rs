@@ -35,7 +35,7 @@ use crate::reader::cache::fields::Fields;
 pub const HEADER_BYTES_MAX: usize = 32 * 1024;
 /// Version of the record format. It also covers how `message` parses and how `codec` encodes envelopes and
 /// structures. Raise it with any change to these, so that existing caches are discarded.
-pub(crate) const VERSION: u8 = 6;
+pub(crate) const VERSION: u8 = 7;
 
 const HEAD_BYTES: usize = 40;
 
@@ -343,7 +343,7 @@ mod tests {
             &[cached_fields(ALL).record, cached_fields(Fields::named(["From"])).record].concat(),
         )
         .to_hex();
-        assert_eq!((VERSION, &hash.as_str()[..16]), (6, "bed8d2bf5b5f7dd2"));
+        assert_eq!((VERSION, &hash.as_str()[..16]), (7, "bed8d2bf5b5f7dd2"));
     }
 
     proptest! {

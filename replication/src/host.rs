@@ -36,8 +36,9 @@ pub trait Host: SiteOwnership + SiteCatalog {
     /// Whether the user has a home directory. Checking does not create one.
     async fn has_home(&self, user: &UserRecord) -> Result<bool, HostError>;
 
-    /// Opens a user's account. A new account gets no mailboxes, because the peer may already have them.
-    async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, HostError>;
+    /// Opens one generation of a user's account. A new account gets no mailboxes, because the peer may already have
+    /// them. Returns `None` if the generation has been deleted, without starting the next one.
+    async fn open(&self, user: &UserRecord, of: Generation) -> Result<Option<Arc<dyn Replica>>, HostError>;
 
     /// The committed version of each account, where that is known without opening it and no body is pending.
     async fn closed_versions(&self, entries: &[Entry]) -> Result<Vec<Option<ClosedVersion>>, HostError>;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use auth::{Authenticator, UserName, UserRecord};
-use catalog::{AccountRecord, Catalog, Entry};
+use catalog::{AccountRecord, Catalog, Entry, Generation};
 use futures::future::try_join_all;
 use locking::LeaseState;
 use locking::server::Voter;
@@ -53,8 +53,11 @@ impl Host for NodeContext {
         exists?.map_err(HostError::from)
     }
 
-    async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, HostError> {
-        Ok(self.services.open_replica(user).await?)
+    async fn open(&self, user: &UserRecord, of: Generation) -> Result<Option<Arc<dyn Replica>>, HostError> {
+        match self.services.open_generation(user, of).await {
+            Err(AccountError::Deleted) if !self.services.has_generation(user, of) => Ok(None),
+            opened => Ok(Some(opened?)),
+        }
     }
 
     async fn closed_versions(&self, entries: &[Entry]) -> Result<Vec<Option<ClosedVersion>>, HostError> {

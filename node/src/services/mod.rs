@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use auth::passdb::Lookup;
 use auth::variables::Template;
 use auth::{Authenticator, UserRecord};
+use catalog::Generation;
 use codec::imap::MailboxNaming;
 use model::ownership::OwnerNode;
 use model::user::account_id;
@@ -105,16 +106,40 @@ impl Services {
     /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes, and
     /// adopts all folders of an existing Maildir.
     pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
-        let account = self.open_registered(record, self.unopened(record).await?).await?;
+        let account = self.open_registered(record, self.unopened(record).await?, None).await?;
         account.finish_adoption().await?;
         Ok(account)
+    }
+
+    /// Like [`Self::open_replica`], for background work that can meet a deletion. It never starts the next generation.
+    pub(crate) async fn open_generation(
+        &self,
+        record: &UserRecord,
+        of: Generation,
+    ) -> Result<Arc<Account>, AccountError> {
+        let account = self.open_registered(record, self.unopened(record).await?, Some(of)).await?;
+        account.finish_adoption().await?;
+        Ok(account)
+    }
+
+    /// Whether the account's files at this site belong to that generation.
+    pub(crate) fn has_generation(&self, record: &UserRecord, generation: Generation) -> bool {
+        self.directory.catalog.read().entry(&record.account).applied == generation
     }
 
     async fn open_registered(
         &self,
         record: &UserRecord,
         mut account: Arc<Account>,
+        only: Option<Generation>,
     ) -> Result<Arc<Account>, AccountError> {
+        // A deletion that comes after this check retires the handle.
+        let check_generation = || match only {
+            Some(generation) if !self.has_generation(record, generation) => Err(AccountError::Deleted),
+            Some(_) | None => Ok(()),
+        };
+
+        check_generation()?;
         if let Err(error) = account.ensure_open().await {
             // Boxed, because every session has a place for this future.
             let is_refilled = error.is_loss() && Box::pin(self.refill_older_home(&account)).await;
@@ -122,6 +147,7 @@ impl Services {
                 return Err(error);
             }
             account = self.unopened(record).await?;
+            check_generation()?;
             account.ensure_open().await?;
         }
 
@@ -141,7 +167,7 @@ impl Services {
         let account = self.unopened(record).await?;
         account.check_not_restoring().await?;
 
-        let account = self.open_registered(record, account).await?;
+        let account = self.open_registered(record, account, None).await?;
         account.agree_on_mailboxes(IfArriving::Refuse).await?;
         // A restore may have begun during those waits.
         account.check_not_restoring().await?;

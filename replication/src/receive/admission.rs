@@ -53,11 +53,10 @@ impl ChangeReceiver {
         let entry = self.host.catalog().read().entry(&key);
         let user = self.local_user(&entry, opening).await?;
 
-        let account = self.host.open(&user).await.map_err(failure)?;
-        if account.generation() != opening.deleted_us {
-            return Err(Receipt::not_yet(ReplicationError::OtherGeneration));
-        }
-        Ok(account)
+        let account = self.host.open(&user, opening.deleted_us).await.map_err(failure)?;
+        account
+            .filter(|account| account.generation() == opening.deleted_us)
+            .ok_or_else(|| Receipt::not_yet(ReplicationError::OtherGeneration))
     }
 
     /// The opening's record, if the account is shared with the peer.

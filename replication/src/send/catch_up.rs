@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use auth::UserRecord;
+use catalog::Generation;
 use model::ownership::OwnerNode;
 use model::user::account_id;
 use model::{AccountId, Epoch};
@@ -433,7 +434,7 @@ async fn check_account(
     host: &dyn Host,
     candidate: &Candidate,
 ) -> Result<(), ReplicationError> {
-    let Some(record) = &owned_user(host, candidate).await? else { return Ok(()) };
+    let Some(OwnedUser { record, generation }) = &owned_user(host, candidate).await? else { return Ok(()) };
     let account = account_id(&record.account);
     let id = GenerationId::current(host.catalog(), account);
     let name = record.user.as_str();
@@ -464,7 +465,10 @@ async fn check_account(
     }
 
     replicator.progress.lock().stranded.remove(&id);
-    let account = host.open(record).await?;
+    let Some(account) = host.open(record, *generation).await? else {
+        // The account was deleted meanwhile. The name's next user may have a store already.
+        return Box::pin(check_account(replicator, host, candidate)).await;
+    };
     // Start the streams before the check completes, so that the account shows as behind until the peer
     // answers.
     for peer in &replicator.peers {
@@ -473,13 +477,23 @@ async fn check_account(
     Ok(())
 }
 
-/// The user for whom the account is opened. `None` if it is gone, or if this node does not own it.
-async fn owned_user(host: &dyn Host, candidate: &Candidate) -> Result<Option<UserRecord>, ReplicationError> {
+/// The user for whom an account is opened.
+struct OwnedUser {
+    record: UserRecord,
+    /// The generation of the account's files when the user was found.
+    generation: Generation,
+}
+
+/// `None` if the user is gone, or if this node does not own the account.
+async fn owned_user(host: &dyn Host, candidate: &Candidate) -> Result<Option<OwnedUser>, ReplicationError> {
     let is_owned = |account| host.owner(account) == OwnerNode::Local;
     match candidate {
         Candidate::Listed(user) => {
             let record = host.auth().lookup(user.as_str()).await?;
-            Ok(record.filter(|record| is_owned(account_id(&record.account))))
+            Ok(record.filter(|record| is_owned(account_id(&record.account))).map(|record| {
+                let generation = host.catalog().read().entry(&record.account).applied;
+                OwnedUser { record, generation }
+            }))
         }
         Candidate::Stored(account) if is_owned(*account) => {
             // Opening a deleted account would create its next generation.
@@ -487,7 +501,7 @@ async fn owned_user(host: &dyn Host, candidate: &Candidate) -> Result<Option<Use
                 host.settle(&entry.record.key).await?;
             }
             let Some(entry) = stored_entry(host, *account) else { return Ok(None) };
-            Ok(Some(host.user_of(&entry).await?))
+            Ok(Some(OwnedUser { record: host.user_of(&entry).await?, generation: entry.applied }))
         }
         Candidate::Stored(_) => Ok(None),
     }

@@ -115,7 +115,7 @@ impl Services {
 
     async fn delete_copy(&self, entry: &Entry) -> Result<(), AccountAdminError> {
         let user = self.user_of(entry).await?;
-        let account = self.open_replica(&user).await?;
+        let account = self.open_generation(&user, entry.applied).await?;
         if account.deletion_obstacle().await.is_ok_and(|why| why.is_none()) {
             let order = DeletionOrder { of: entry.record.generation(), cause: DeletionCause::Command };
             self.remove_account(user, Some(order)).await?;

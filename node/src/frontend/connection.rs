@@ -151,6 +151,8 @@ impl ClientConnection {
 
             if changes.is_none() {
                 changes = self.backend.joined.as_ref().map(|joined| joined.account.watch());
+                // The account may have changed since the session got its first snapshot.
+                changes.iter_mut().for_each(watch::Receiver::mark_changed);
                 if changes.is_some() && !taking_part {
                     self.bind_account();
                 }

@@ -7,7 +7,6 @@ use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits};
 use crate::mechanism::{Mechanism, SaslMachine, SaslStep};
 use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable};
 use crate::scheme::{Scheme, ScramDigest, ScramKeys, StoredPassword};
-use model::user::UserName;
 
 /// One client's SASL exchange. Drop it to cancel the exchange.
 pub struct SaslExchange {
@@ -18,16 +17,8 @@ pub struct SaslExchange {
     facts: LoginContext,
     /// The user name as the client sent it for SCRAM. Empty until then.
     user: String,
-    /// The user's entry. Set only if the user has SCRAM keys and may log in from this address.
-    entry: Option<PassdbEntry>,
-}
-
-impl SaslExchange {
-    fn lookup(&self, user: UserName) -> Lookup {
-        let mut lookup = Lookup::login(user, &self.facts, None);
-        lookup.mechanism = self.mechanism;
-        lookup
-    }
+    /// The login and its entry. Set only if the entry has SCRAM keys and may log in from this address.
+    entry: Option<(Lookup, PassdbEntry)>,
 }
 
 /// The next step of a [`SaslExchange`].
@@ -112,8 +103,8 @@ impl Authenticator {
             }
             SaslStep::Done { .. } => {
                 let outcome = match exchange.entry.take() {
-                    Some(entry) => {
-                        let lookup = exchange.lookup(entry.user.clone());
+                    Some((lookup, entry)) => {
+                        let lookup = lookup.about(&entry.user);
                         self.authorize(&lookup, entry, Some(&exchange.facts))
                             .await
                             .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why))
@@ -121,6 +112,7 @@ impl Authenticator {
                     None => LoginOutcome::BadCredentials,
                 };
                 let outcome = self.apply_hook(outcome, &exchange.facts).await;
+                self.split_names(&exchange.user).audit(&outcome, &exchange.facts);
                 self.finish(exchange, outcome, now)
             }
             SaslStep::Failed(failure) => {
@@ -133,7 +125,12 @@ impl Authenticator {
     }
 
     fn finish(&self, exchange: &SaslExchange, outcome: LoginOutcome, now: Instant) -> SaslProgress {
-        SaslProgress::Finished(self.conclude(outcome, &exchange.user, &exchange.facts, now))
+        SaslProgress::Finished(self.conclude(
+            outcome,
+            self.split_names(&exchange.user).user,
+            &exchange.facts,
+            now,
+        ))
     }
 
     /// Returns the user's SCRAM keys, or decoy keys. Sets `exchange.entry` only if the keys are real.
@@ -143,21 +140,23 @@ impl Authenticator {
         user: String,
         digest: ScramDigest,
     ) -> Result<ScramKeys, Unavailable> {
-        let name = self.client_name(&user);
-        let named = name.as_ref().map_or(user.as_str(), UserName::as_str).to_owned();
+        let mut lookup = self.login_lookup(self.split_names(&user), None, &exchange.facts);
+        if let Some(lookup) = &mut lookup {
+            lookup.mechanism = exchange.mechanism;
+        }
+        let named = lookup.as_ref().map_or(user.as_str(), |lookup| lookup.user.as_str()).to_owned();
         // (RFC 5802 §9) The salt of a name is always the same, whether or not there is such a user.
         let mut salt = digest.hmac(&self.decoy_secret, named.as_bytes());
         salt.truncate(16);
         exchange.user = user;
 
-        let entry = match name {
-            Some(name) => {
-                let lookup = exchange.lookup(name);
+        let entry = match &lookup {
+            Some(lookup) => {
                 // The salt is sent before the proof, so a mismatch cannot be tried again with a newer entry.
-                if let Err(error) = self.refresh(&lookup).await {
+                if let Err(error) = self.refresh(lookup).await {
                     tracing::debug!(%error, "cannot ask the passdb; SCRAM uses the cached entry");
                 }
-                self.credentials(&lookup).await?
+                self.credentials(lookup).await?
             }
             None => None,
         };
@@ -168,7 +167,7 @@ impl Authenticator {
             Some(Secret::Any | Secret::Never) | None => None,
         };
         let (keys, own) = self.run_hash(move || keys_of(stored, digest, &salt)).await?;
-        exchange.entry = if own { entry } else { None };
+        exchange.entry = if own { lookup.zip(entry) } else { None };
         Ok(keys)
     }
 }

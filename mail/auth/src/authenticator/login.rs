@@ -19,6 +19,17 @@ pub(super) struct LoginNames<'a> {
     pub(super) acting_as: Option<&'a str>,
 }
 
+impl LoginNames<'_> {
+    /// Logs a successful master login.
+    pub(super) fn audit(self, outcome: &LoginOutcome, facts: &LoginContext) {
+        if let (Some(_), LoginOutcome::Ok(record)) = (self.acting_as, outcome) {
+            let user = record.user.as_str();
+            let LoginContext { service, remote, .. } = facts;
+            tracing::info!(target: "audit", user, master = self.user, service, %remote, "master login");
+        }
+    }
+}
+
 impl Authenticator {
     /// Checks a name and a password: IMAP LOGIN, POP3 USER and PASS, SASL PLAIN and LOGIN.
     pub async fn login(
@@ -48,12 +59,7 @@ impl Authenticator {
             .await
             .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why));
         let outcome = self.apply_hook(outcome, facts).await;
-        if let (Some(_), LoginOutcome::Ok(record)) = (names.acting_as, &outcome) {
-            let user = record.user.as_str();
-            let LoginContext { service, remote, .. } = facts;
-            tracing::info!(target: "audit", user, master = names.user, service, %remote, "master login");
-        }
-
+        names.audit(&outcome, facts);
         self.conclude(outcome, names.user, facts, now)
     }
 
@@ -84,7 +90,7 @@ impl Authenticator {
     }
 
     /// Returns `None` if either name is invalid.
-    fn login_lookup(
+    pub(super) fn login_lookup(
         &self,
         names: LoginNames<'_>,
         password: Option<&Password>,

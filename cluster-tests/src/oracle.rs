@@ -211,6 +211,7 @@ impl Oracle {
             Change::Subscribe { .. }
             | Change::Annotate { .. }
             | Change::Grant { .. }
+            | Change::PrivateSeen { .. }
             | Change::EditScript(_)
             | Change::RecordSieveHistory(_) => {}
         }

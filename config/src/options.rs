@@ -92,6 +92,7 @@ impl Auth {
         auth::Options {
             passdbs: passdbs(false, if self.userdb.is_empty() { &[Password, User][..] } else { &[Password] }),
             masters: passdbs(true, &[Password]),
+            public: Vec::new(),
             userdbs: self
                 .userdb
                 .iter()

@@ -24,6 +24,7 @@ mod output;
 mod quota;
 mod scripts;
 mod search;
+mod sharing;
 mod storage;
 #[cfg(test)]
 mod tests;

@@ -8,9 +8,10 @@ use crate::output::{Put as _, table};
 use crate::values::{flag, size, text};
 
 /// Dovecot 2.4's settings for what 2.3 writes as options of `mail_location`.
-const LOCATION_OPTIONS: [(&str, &str); 5] = [
+const LOCATION_OPTIONS: [(&str, &str); 6] = [
     ("mailbox_list_layout", "LAYOUT"),
     ("mail_index_path", "INDEX"),
+    ("mail_index_private_path", "INDEXPVT"),
     ("mail_control_path", "CONTROL"),
     ("mail_alt_path", "ALT"),
     ("mail_inbox_path", "INBOX"),
@@ -123,21 +124,9 @@ impl Importer {
             return self.virtual_namespace(block, location, &label);
         }
 
-        match (block.get("type"), prefix.split_once(separator)) {
-            (Some("shared"), Some((first, rest)))
-                if !first.contains(['%', '$']) && !first.eq_ignore_ascii_case("INBOX") =>
-            {
-                self.out.put("acl.enabled", true);
-                self.out.put("acl.prefix", first);
-                self.note(&label, "a user's list shows another account's shares only if the user subscribes to one of them; see docs/features/sharing.md");
-                if !["%%u", "$user"].contains(&rest.trim_end_matches(separator)) {
-                    self.unsupported(&label, "shared mailboxes move to a level with their owner's full name");
-                }
-            }
-            (Some("public"), _) => self.unsupported(
-                &label,
-                "public mailboxes are not shown; adopt them into an account and list it in acl.public",
-            ),
+        match block.get("type") {
+            Some("shared") => self.shared_namespace(block, separator, &label),
+            Some("public") => self.public_namespace(block, separator, &label),
             _ => self.unsupported(&label, "its mailboxes are not shown; Roost has one private namespace"),
         }
     }
@@ -189,7 +178,7 @@ impl Importer {
 }
 
 /// The location in the syntax of Dovecot 2.3.
-fn location(block: &mut Block) -> Option<String> {
+pub(crate) fn location(block: &mut Block) -> Option<String> {
     block.take_any(&["mail_location", "location"]).or_else(|| {
         let driver = block.take("mail_driver")?;
         let path =

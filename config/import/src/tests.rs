@@ -173,3 +173,31 @@ fn mbox_compression_and_expiry_carry_over() {
     assert!(config.mail.location.unwrap().mbox_inbox.is_some() && !config.mail.hold_expunged.is_zero());
     assert_eq!(config.mail.mailbox[0].autoexpunge.as_secs(), 14 * 86_400);
 }
+
+#[test]
+fn shared_and_public_namespaces_keep_their_names_and_private_flags() {
+    let shared = "namespace {;type = shared;prefix = Shared.%%u.;location = maildir:%%h:INDEXPVT=~/s/%%u;}";
+    let (config, unsupported) = with(shared);
+    assert_eq!(unsupported, "");
+    assert!(config.acl.enabled && config.acl.private_seen && !config.acl.explicit_inbox);
+    assert_eq!(config.acl.private_index.unwrap().expand(Path::new("/h"), "ada"), Some("/h/s/%u".into()));
+    assert!(with(&format!("mail_shared_explicit_inbox = yes;{shared}")).0.acl.explicit_inbox);
+
+    let public = "namespace {;type = public;prefix = Public.;location = maildir:/srv/p:INDEXPVT=~/p;subscriptions = no;}";
+    for (plugins, rights) in [("", "lrswipkxte"), ("mail_plugins = acl;", "")] {
+        let (config, unsupported) = with(&format!("{plugins}{public}"));
+        let namespace = &config.acl.namespace[0];
+        assert_eq!((unsupported.as_str(), config.acl.enabled, namespace.private_seen), ("", false, true));
+        assert_eq!((namespace.prefix.as_str(), namespace.rights.as_str()), ("Public", rights));
+        assert_eq!(namespace.location.as_deref(), Some("maildir:/srv/p"));
+    }
+
+    for (old, new, expected) in [
+        ("/srv/p:", "/srv/%d:", "one store for all users"),
+        ("Public.", "Public.All.", "one fixed level"),
+        ("subscriptions = no", "subscriptions = yes", "common subscriptions"),
+    ] {
+        let (_, unsupported) = with(&public.replace(old, new));
+        assert!(unsupported.contains(expected), "{unsupported}");
+    }
+}

@@ -28,7 +28,7 @@ mod tls;
 use crate::file::Reader;
 use crate::section::{Tables, section};
 
-pub use acl::Acl;
+pub use acl::{Acl, PublicNamespace};
 pub use api::{Api, ApiToken};
 pub use auth::{Auth, PassdbEntry};
 pub use backup::{Backup, BackupDestination, BackupKeep};

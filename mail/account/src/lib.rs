@@ -11,6 +11,7 @@
 //! - No change is acknowledged or published before it is durable and witnessed (L-CM1).
 //! - A snapshot is immutable, and its bodies stay readable for as long as a reader may hold it.
 
+pub mod access;
 pub mod api;
 pub mod handle;
 pub mod inspect;

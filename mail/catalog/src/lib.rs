@@ -9,6 +9,7 @@ pub mod home_copy;
 mod name_history;
 mod record;
 mod row;
+mod shares;
 mod sorted_index;
 mod store;
 mod table;
@@ -20,5 +21,6 @@ pub use record::{
     AccountRecord, AccountRef, Creation, Deletion, DeletionCause, Generation, Naming, NamingCause,
     with_suffix,
 };
-pub use store::Catalog;
+pub use shares::{Share, ShareTable};
+pub use store::{Catalog, Merging, Store};
 pub use table::{NameConflict, SHARDS, Table};

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nfs_compat::{Error, Fs, Result, publish};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::coding::{self, DecodeError};
@@ -28,17 +30,50 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 /// How often the directory is listed again because another node has combined files meanwhile.
 const LISTINGS_MAX: usize = 8;
 
-pub struct Catalog {
+/// The accounts of a site.
+pub type Catalog = Store<Table>;
+
+/// What a [`Store`] holds in memory. Merging is commutative, associative and idempotent.
+pub trait Merging: Default {
+    type Entry: Clone + Serialize + DeserializeOwned;
+
+    /// The result of merging the entry, or `None` if that would change nothing.
+    fn merged(&self, entry: Self::Entry) -> Option<Self::Entry>;
+    /// Returns whether anything changed.
+    fn merge(&mut self, entry: Self::Entry) -> bool;
+    /// All entries, in an order that is the same on every node.
+    fn sorted(&self) -> Vec<Self::Entry>;
+}
+
+impl Merging for Table {
+    type Entry = Entry;
+
+    fn merged(&self, entry: Entry) -> Option<Entry> {
+        Self::merged(self, entry)
+    }
+
+    fn merge(&mut self, entry: Entry) -> bool {
+        Self::merge(self, entry)
+    }
+
+    fn sorted(&self) -> Vec<Entry> {
+        let mut entries: Vec<Entry> = self.entries().collect();
+        entries.sort_by(|one, other| one.record.key.cmp(&other.record.key));
+        entries
+    }
+}
+
+pub struct Store<T> {
     fs: Arc<dyn Fs>,
     directory: PathBuf,
-    table: RwLock<Table>,
+    table: RwLock<T>,
     /// The files that the table includes, with their numbers of entries. Locked while files are read.
     files: Mutex<BTreeMap<String, usize>>,
     changes: watch::Sender<()>,
     has_found_damage: AtomicBool,
 }
 
-impl Catalog {
+impl<T: Merging> Store<T> {
     /// Reads all files. Blocking.
     pub fn open(fs: Arc<dyn Fs>, directory: PathBuf) -> Result<Self> {
         let catalog = Self {
@@ -54,7 +89,7 @@ impl Catalog {
     }
 
     /// The entries in memory. Drop the guard before any I/O and before a write.
-    pub fn read(&self) -> RwLockReadGuard<'_, Table> {
+    pub fn read(&self) -> RwLockReadGuard<'_, T> {
         self.table.read_recursive()
     }
 
@@ -69,8 +104,9 @@ impl Catalog {
     }
 
     /// Durably merges the entries. They become visible together. Blocking.
-    pub fn write(&self, entries: impl IntoIterator<Item = Entry>) -> Result<()> {
-        let changed: Vec<Entry> = entries.into_iter().filter_map(|entry| self.read().merged(entry)).collect();
+    pub fn write(&self, entries: impl IntoIterator<Item = T::Entry>) -> Result<()> {
+        let changed: Vec<T::Entry> =
+            entries.into_iter().filter_map(|entry| self.read().merged(entry)).collect();
         let mut written = Vec::new();
         for chunk in changed.chunks(FULL_FILE_ENTRIES) {
             written.push((self.write_file(chunk)?, chunk.len()));
@@ -82,7 +118,7 @@ impl Catalog {
     }
 
     /// Merges entries that are durable elsewhere, for when the volume cannot be written.
-    pub fn include(&self, entries: Vec<Entry>) {
+    pub fn include(&self, entries: Vec<T::Entry>) {
         let mut table = self.table.write();
         let mut has_changed = false;
         for entry in entries {
@@ -129,7 +165,7 @@ impl Catalog {
     }
 
     /// A damaged file has no entries.
-    fn read_file(&self, name: &str) -> Result<Vec<Entry>> {
+    fn read_file(&self, name: &str) -> Result<Vec<T::Entry>> {
         let path = self.directory.join(name);
         match coding::decode(&self.fs.read(&path, FILE_BYTES_MAX)?) {
             Ok(entries) => Ok(entries),
@@ -146,7 +182,7 @@ impl Catalog {
         }
     }
 
-    fn write_file(&self, entries: &[Entry]) -> Result<String> {
+    fn write_file(&self, entries: &[T::Entry]) -> Result<String> {
         let bytes = coding::encode(entries).map_err(|error| Error::new("write", &self.directory, error))?;
         let name = format!("{}{SUFFIX}", &blake3::hash(&bytes).to_hex()[..32]);
         match publish(&*self.fs, &self.directory, &name, &bytes) {
@@ -164,7 +200,7 @@ impl Catalog {
             return Ok(());
         }
 
-        let mut combined = Table::default();
+        let mut combined = T::default();
         for name in small.keys() {
             let entries = match self.read_file(name) {
                 // Another node is ahead.
@@ -177,8 +213,7 @@ impl Catalog {
         }
 
         // A fixed order gives equal contents one name, so two nodes cannot remove each other's result.
-        let mut entries: Vec<Entry> = combined.entries().collect();
-        entries.sort_by(|one, other| one.record.key.cmp(&other.record.key));
+        let entries = combined.sorted();
         let kept = self.write_file(&entries)?;
         small.remove(&kept);
         self.files.lock().insert(kept, entries.len());

@@ -77,6 +77,10 @@ pub trait Account {
     fn internal_name(&self, typed: &str) -> String {
         typed.to_owned()
     }
+    /// The name of a mailbox in another account, if the script names one. It need not exist.
+    fn shared_mailbox(&self, _typed: &str) -> Option<MailboxName> {
+        None
+    }
     /// The mailbox into which `keep` files the message.
     fn default_mailbox(&self) -> MailboxName {
         MailboxName::inbox()

@@ -65,6 +65,16 @@ impl FileInto {
         }
 
         let meant = purpose.and_then(|purpose| run.account.mailbox_for(purpose)).or_else(|| find(run, &name));
+        if meant.is_none()
+            && let Some(shared) = run.account.shared_mailbox(&name)
+        {
+            return run.store(flags::store(
+                shared,
+                self.create || run.delivery.options.creates_mailboxes,
+                &flags,
+            ));
+        }
+
         let (mailbox, create) = match (meant, MailboxName::new(&run.account.internal_name(&name))) {
             (Some(mailbox), _) => (mailbox, false),
             (None, Ok(mailbox)) if self.create || run.delivery.options.creates_mailboxes => (mailbox, true),

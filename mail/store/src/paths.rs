@@ -223,6 +223,11 @@ pub fn catalog(root: &Path) -> PathBuf {
     root.join(".roost").join("catalog")
 }
 
+/// The directory that lists with whom each account shares mailboxes.
+pub fn shares(root: &Path) -> PathBuf {
+    root.join(".roost").join("shares")
+}
+
 /// Where release 0.2.0 recorded the users whom no user database can list.
 pub fn recorded_users(root: &Path) -> PathBuf {
     root.join(".roost").join("users")

@@ -24,6 +24,7 @@ mod other_users;
 pub mod quota;
 pub mod registry;
 pub(crate) mod removal;
+pub(crate) mod share_index;
 pub(crate) mod sieve_lock;
 pub mod witness;
 
@@ -110,8 +111,7 @@ pub struct RegistryContext {
     pub threads: Arc<IoPool>,
     pub directory: Arc<AccountDirectory>,
     pub auth: Arc<auth::Authenticator>,
-    /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
-    pub sharing: Option<model::MailboxName>,
+    pub sharing: Arc<account::access::Sharing>,
     pub slots: AccountSlots,
     /// `limits.account_memory`.
     pub memory_bytes_max: u64,
@@ -184,6 +184,7 @@ pub struct Account {
     /// The legal hold that was last copied to the site's list.
     listed_hold: Mutex<Option<Vec<u8>>>,
     is_held: AtomicBool,
+    pub(crate) shares: share_index::AccountShares,
     announcements: announce::Announcements,
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
@@ -262,6 +263,7 @@ impl Account {
             text: Default::default(),
             listed_hold: Mutex::default(),
             is_held: Default::default(),
+            shares: Default::default(),
             announcements: Default::default(),
             times: AccountTimers::default(),
             residence: Default::default(),
@@ -276,6 +278,11 @@ impl Account {
     /// Whether the account has moved to another node. If it returns, it gets a new `Account`.
     pub fn has_moved(&self) -> bool {
         self.queue.lock().left
+    }
+
+    /// Whether the account holds a public namespace.
+    pub(crate) fn is_public(&self) -> bool {
+        self.shared.sharing.namespace_of(&self.user).is_some()
     }
 
     /// Whether this handle is closed for good.
@@ -443,6 +450,15 @@ impl Account {
         self.links.store(format.links_files(), Ordering::Relaxed);
         let (cache, paging) = caches::of_account(&fs, &shared.storage.cache_fs, &shared.caches, self.id);
 
+        let mut limits = Limits { retention: self.retention(), ..shared.limits.clone() };
+        let mut configured = shared.configured.clone();
+        if self.is_public() {
+            // `[[mail.mailbox]]` is about the mailboxes of users.
+            limits.is_public = true;
+            limits.autoexpunge.clear();
+            configured.clear();
+        }
+
         Ok(Setup {
             account: self.id,
             user: self.user.clone(),
@@ -454,11 +470,11 @@ impl Account {
             fs,
             format,
             fencing,
-            limits: Limits { retention: self.retention(), ..shared.limits.clone() },
+            limits,
             adoption: AdoptionTiming::AtOpen,
             quota: Arc::clone(&self.quota.limits),
             messages: Arc::clone(&self.messages),
-            configured: shared.configured.clone(),
+            configured,
             cache: Some(cache),
             paging: Some(paging),
             users: shared.directory.clone(),
@@ -510,6 +526,7 @@ impl Account {
             this.offer_to_peers(owner.snapshot().lsn);
             self.report_usage();
             self.list_hold(owner);
+            self.index_shares(&owner.snapshot());
         }
     }
 

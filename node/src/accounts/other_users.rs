@@ -54,7 +54,7 @@ impl Account {
         owner.refresh_access();
 
         // Subscriptions grant nothing, so they can wait for the active site or for the next opening.
-        if let Some(prefix) = &shared.sharing
+        if let Some(prefix) = &shared.sharing.prefix
             && shared.standby.reason().is_none()
             && (shared.volume == Volume::Private
                 || shared.epochs.quorum_status(self.id) == QuorumStatus::Good)

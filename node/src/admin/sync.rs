@@ -71,7 +71,7 @@ pub(crate) async fn run(
         storage: Arc::new(move |id| account.storage_of_copy(id)),
         volume: one.services.clone(),
         fs: context.running.fs.clone(),
-        sharing: one.services.sharing.clone(),
+        sharing: one.services.sharing.prefix.clone(),
         uidl_format: one.services.registry.limits().uidl_format.clone().into(),
         local_to_unix: crate::time::local_to_unix,
     };

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use account::Snapshot;
+use account::access::Sharing;
 use account::snapshot::metadata::MetadataKey;
 use codec::imap::MailboxNaming;
 use message::{header, wire};
@@ -101,6 +102,7 @@ pub(super) struct SieveInput {
     pub delimiter: Arc<str>,
     /// The mailbox name syntax that users see.
     pub names: MailboxNaming,
+    pub sharing: Arc<Sharing>,
     pub host: Arc<str>,
     /// Header fields that scripts may not edit.
     pub protected: Arc<[String]>,
@@ -239,6 +241,13 @@ impl Account for SieveInput {
         // Depending on when it was written, a script may use the internal or the configured separator.
         let separator = if typed.contains(SEPARATOR) { SEPARATOR } else { self.names.separator };
         MailboxNaming { separator, ..self.names }.resolve_script_name(typed)
+    }
+
+    fn shared_mailbox(&self, typed: &str) -> Option<MailboxName> {
+        // With "." as the separator, clients see a "/" in the owner's domain.
+        let spellings = [self.internal_name(typed), self.names.resolve_script_name(typed)];
+        let mut names = spellings.into_iter().filter_map(|name| MailboxName::new(&name).ok());
+        names.find(|name| self.sharing.account_for(&self.snapshot, name).is_some())
     }
 
     fn default_mailbox(&self) -> MailboxName {

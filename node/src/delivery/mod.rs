@@ -6,7 +6,7 @@
 //! - A faulty script never loses a message. If it is missing, invalid, fails or requests an impossible
 //!   action, the message goes to INBOX and the problem is logged.
 //! - If the MTA misses the 250 and resends a message, each mailbox still has one copy, because each has its
-//!   own delivery key.
+//!   own delivery key. A shared mailbox has none, so the copy is recorded in the history right after it is stored.
 //! - A message is stored, then redirected, and auto-replies are sent last. The steps that are safe to repeat
 //!   come first.
 //! - After a temporary failure, completed steps are not repeated for as long as the MTA retries.
@@ -23,11 +23,13 @@ mod outgoing;
 pub(crate) mod progress;
 mod report;
 pub(crate) mod run_scripts;
+mod shared_mailbox;
 mod submission;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use account::access::Sharing;
 use account::api::{Append, NewMessage};
 use account::handle::AccountHandle;
 use account::snapshot::sieve_history::{SieveHistoryEntry, SieveHistoryKey};
@@ -46,6 +48,7 @@ use crate::accounts::Account;
 use crate::accounts::sieve_lock::EvaluationGuard;
 use crate::integrations::dicts::Dicts;
 use crate::integrations::programs::Programs;
+use crate::services::Services;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use edit_header::EditedCopies;
@@ -84,8 +87,9 @@ pub struct Filter {
     host: Arc<str>,
     /// Header fields that scripts may not edit.
     protected: Arc<[String]>,
-    /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
-    sharing: Option<MailboxName>,
+    sharing: Arc<Sharing>,
+    /// Reaches the accounts of shared mailboxes.
+    pub(crate) services: Weak<Services>,
     /// Whether mail for an account that is over quota is deferred instead of rejected.
     full_tempfail: bool,
     spool: Arc<Spool>,
@@ -190,13 +194,14 @@ impl Filter {
         config: &config::Config,
         host: &str,
         names: MailboxNaming,
-        sharing: Option<MailboxName>,
+        sharing: Arc<Sharing>,
         (fs, spool, threads): (Arc<dyn Fs>, Arc<Spool>, Arc<IoPool>),
         dicts: Dicts,
         programs: Programs,
     ) -> Result<Self> {
         Ok(Self {
             sharing,
+            services: Weak::new(),
             hooks: None,
             full_tempfail: config.quota.full_tempfail,
             spool,
@@ -308,14 +313,9 @@ impl Filter {
         self.apply_actions(&arrival, judged, Some(turn)).await
     }
 
-    /// A mailbox in the shared namespace would hide other users' mailboxes.
-    fn may_create(&self, name: &MailboxName) -> bool {
-        !self.sharing.as_ref().is_some_and(|prefix| name == prefix || name.is_below(prefix))
-    }
-
     /// Creates a mailbox for a delivery. Returns whether it exists afterwards.
     async fn create_mailbox(&self, account: &Account, name: &MailboxName) -> Result<bool, Refused> {
-        if !self.may_create(name) {
+        if self.sharing.reserves(name) {
             return Ok(false);
         }
         match account.change(Change::Create { name: name.clone(), special_use: None }).await {
@@ -514,14 +514,19 @@ impl Filter {
 
     async fn store_in_mailbox(&self, arrival: &DeliveryContext<'_>, store: &Store) -> Result<(), Refused> {
         let mut delivery = append(&arrival.append, store);
-        delivery.create &= self.may_create(&store.mailbox);
+        delivery.create &= !self.sharing.reserves(&store.mailbox);
         if store.create && self.lmtp.subscribe_mailboxes {
             self.create_mailbox(arrival.account, &store.mailbox).await?;
         }
         for message in &mut delivery.messages {
             message.body = self.with_header(arrival, &message.body, store.header.as_ref()).await?;
         }
-        arrival.account.change(Change::Append(delivery)).await?;
+
+        let own = arrival.account.snapshot();
+        match own.and_then(|own| self.sharing.account_for(&own, &store.mailbox)) {
+            Some(host) => self.store_shared(arrival, store, &host, &delivery).await?,
+            None => drop(arrival.account.change(Change::Append(delivery)).await?),
+        }
         arrival.report.stored(&store.mailbox);
         Ok(())
     }

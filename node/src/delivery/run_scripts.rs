@@ -89,6 +89,7 @@ impl Filter {
             global: Arc::clone(&self.global),
             delimiter: Arc::clone(&self.delimiter),
             names: self.names,
+            sharing: Arc::clone(&self.sharing),
             host: Arc::clone(&self.host),
             protected: Arc::clone(&self.protected),
             now_s: time::unix_s(),

@@ -189,7 +189,7 @@ impl ClientConnection {
                             joined.update_snapshot(&snapshot);
                         }
                         Box::pin(self.backend.refresh_virtual()).await;
-                        self.session.handle(time::now(), Input::Changed(self.backend.with_virtual(snapshot)));
+                        self.session.handle(time::now(), Input::Changed(self.backend.for_session(snapshot)));
                     }
                 }
                 // The top of the loop handles the new lease state before anything else.
@@ -262,7 +262,7 @@ impl ClientConnection {
     fn push_snapshot(&mut self) {
         let snapshot = self.backend.joined.as_ref().and_then(SessionAccount::snapshot);
         if let Some(snapshot) = snapshot {
-            self.session.handle(time::now(), Input::Changed(self.backend.with_virtual(snapshot)));
+            self.session.handle(time::now(), Input::Changed(self.backend.for_session(snapshot)));
         }
     }
 

@@ -19,6 +19,7 @@ mod proxy_protocol;
 pub mod proxy_server;
 pub mod resume;
 pub mod sasl_service;
+pub(crate) mod shared_call;
 pub mod shared_mailbox;
 pub mod stream;
 mod switch;

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use account::access::{InboxName, PublicNamespace, SeenFlag, Sharing};
 use codec::imap::MailboxNaming;
 use config::{Config, DeliveryHeader, ImapWorkaround, Pop3Workaround};
+use model::rights::Rights;
 use model::{MailboxName, SiteId};
 use replication::standby::Standby;
 use session::export::{Protocol, ResumeError, SessionExport};
-use session::imap::{self, Imap, Sharing};
+use session::imap::{self, Imap};
 use session::lmtp::{self, Lmtp};
 use session::managesieve::{self, ManageSieve};
 use session::pop3::{self, Pop3};
@@ -154,12 +156,26 @@ pub fn names(config: &Config) -> MailboxNaming {
     MailboxNaming { separator, below_inbox: config.quirks.imap_below_inbox, ..MailboxNaming::default() }
 }
 
+/// `None` if users see no other accounts.
 pub fn sharing(acl: &config::Acl) -> Option<Arc<Sharing>> {
-    if !acl.enabled {
-        return None;
-    }
-    let prefix = MailboxName::new(&acl.prefix).ok()?;
-    Some(Arc::new(Sharing { prefix, public: acl.public.clone() }))
+    let seen = |is_private| if is_private { SeenFlag::Private } else { SeenFlag::Shared };
+    let namespace = |namespace: &config::PublicNamespace| {
+        Some(PublicNamespace {
+            prefix: MailboxName::new(&namespace.prefix).ok()?,
+            user: namespace.user()?.as_str().into(),
+            rights: Rights::parse(&namespace.rights).ok()?,
+            seen: seen(namespace.private_seen),
+        })
+    };
+
+    let sharing = Sharing {
+        prefix: MailboxName::new(&acl.prefix).ok().filter(|_| acl.enabled),
+        public: acl.public.clone(),
+        seen: seen(acl.private_seen),
+        inbox: if acl.explicit_inbox { InboxName::Explicit } else { InboxName::Root },
+        namespaces: acl.namespace.iter().filter_map(namespace).collect(),
+    };
+    (sharing.prefix.is_some() || !sharing.namespaces.is_empty()).then(|| Arc::new(sharing))
 }
 
 fn imap(config: &Config, standby: &Arc<Standby>) -> SessionFactory {

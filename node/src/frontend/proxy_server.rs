@@ -223,7 +223,7 @@ impl ProxyServer {
             String::new(),
         );
         backend.guest = guest;
-        let logged_in = LoggedIn { user, snapshot: backend.with_virtual(snapshot), final_data: None };
+        let logged_in = LoggedIn { user, snapshot: backend.for_session(snapshot), final_data: None };
         Ok(ResumedSession { session: front.admit.begin(connection, logged_in, &login), backend })
     }
 

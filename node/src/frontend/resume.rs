@@ -91,7 +91,7 @@ impl ResumeContext {
         let mut backend =
             Backend::admitted(services, name, remote, tls, account, user.clone(), self.id.clone());
         backend.virtual_use.is_following = export.needs_virtual_mailboxes();
-        let logged_in = LoggedIn { user, snapshot: backend.with_virtual(snapshot), final_data: None };
+        let logged_in = LoggedIn { user, snapshot: backend.for_session(snapshot), final_data: None };
         if protocol == Protocol::Pop3
             && self.admit.locks_maildrop()
             && !backend.take_maildrop(MaildropClaimant::Following)

@@ -9,15 +9,11 @@
 //!   has left.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use codec::imap::command_encode::encode_command;
-use codec::imap::mailbox::encode_name;
-use codec::imap::{Body, Command, Tag, WireMailbox};
-use model::MailboxName;
+use auth::UserRecord;
+use bytes::Bytes;
 use model::rights::AclPrincipal;
 use rpc::relay::{Login, RelayOpen, SharedLogin};
 use session::{BackendReply, LoginFailed, SharedSession, SharedSessionError, Ticket};
@@ -35,9 +31,9 @@ const QUEUE_CAPACITY: usize = 8;
 /// Buffer size of the pipe between two sessions on this node.
 const LOCAL_PIPE_BYTES: usize = 64 * 1024;
 /// Time for a shared-mailbox session to finish its commands after its input has closed.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A shared-mailbox session that accepts no input for this long is dropped.
-const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// User database fields that hold a user's comma-separated groups, as in Dovecot.
 const GROUPS: [&str; 2] = ["acl_groups", "userdb_acl_groups"];
 
@@ -174,88 +170,22 @@ pub enum ActingUser {
     Guest(AclPrincipal),
 }
 
+/// The groups that ACLs can name.
+pub(crate) fn groups_of(user: &UserRecord) -> Vec<String> {
+    let groups =
+        GROUPS.iter().find_map(|key| user.extra.get(*key)).into_iter().flat_map(|groups| groups.split(','));
+    groups.map(str::trim).filter(|group| !group.is_empty()).map(str::to_owned).collect()
+}
+
 impl Services {
-    /// Subscribes user `to` to a newly shared mailbox, so that their client lists it, or unsubscribes them if
-    /// `on` is false. This is best effort: the user can also subscribe manually.
-    pub fn announce_share(self: &Arc<Self>, owner: String, mailbox: MailboxName, to: String, on: bool) {
-        let services = Arc::clone(self);
-        tokio::spawn(async move {
-            match services.try_announce(&owner, &mailbox, &to, on).await {
-                Ok(()) => {}
-                Err(SharedSessionError::NoSuchUser) => {
-                    tracing::debug!(user = owner, to, "a mailbox is shared with a user who does not exist")
-                }
-                Err(why) => tracing::warn!(
-                    user = owner,
-                    to,
-                    mailbox = mailbox.as_str(),
-                    "cannot update a user's subscription to a shared mailbox; they can change it \
-                     in their client: {why}"
-                ),
-            }
-        });
-    }
-
-    async fn try_announce(
-        &self,
-        owner: &str,
-        mailbox: &MailboxName,
-        to: &str,
-        on: bool,
-    ) -> Result<(), SharedSessionError> {
-        let Some(prefix) = &self.sharing else { return Ok(()) };
-        let name = |text: String| {
-            MailboxName::new(&text).map_err(|error| SharedSessionError::NotStarted(error.to_string()))
-        };
-        let root = name(format!("{prefix}/{to}"))?;
-        let seen = name(format!("{prefix}/{owner}/{mailbox}"))?;
-
-        let visitor = SharedLogin { root: root.as_str().to_owned(), ..SharedLogin::default() };
-        let open = RelayOpen {
-            user: to.to_owned(),
-            remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
-            tls: false,
-            session: String::new(),
-            login: Login::Visitor(visitor),
-            unread: Bytes::new(),
-            moves: false,
-            may_compress: false,
-            may_unauthenticate: false,
-            hidden_capabilities: Vec::new(),
-            known: 0,
-        };
-        let mut stream = self.open_shared_session(ActingUser::Owner(owner.to_owned()), open).await?;
-
-        let seen = WireMailbox::new(encode_name(seen.as_str(), self.names));
-        let body = if on { Body::Subscribe(seen) } else { Body::Unsubscribe(seen) };
-        let tag = Tag::new(b"share").ok_or_else(|| SharedSessionError::NotStarted("no tag".into()))?;
-        let mut command = BytesMut::new();
-        encode_command(&Command { tag, body }, &mut command);
-
-        let mut output = String::new();
-        let conversation = async {
-            stream.write_all(&command).await?;
-            stream.shutdown().await?;
-            stream.read_to_string(&mut output).await
-        };
-        match tokio::time::timeout(FINISH_TIMEOUT, conversation).await {
-            Ok(Ok(_)) if output.contains("share OK") => Ok(()),
-            Ok(Ok(_)) => Err(SharedSessionError::Broken(output)),
-            Ok(Err(error)) => Err(SharedSessionError::Broken(error.to_string())),
-            Err(_) => Err(SharedSessionError::Broken("the request timed out".into())),
-        }
-    }
-
     /// Looks up a user's groups, for ACL checks.
     pub(crate) async fn acl_identity(&self, user: String) -> Result<AclPrincipal, auth::Unavailable> {
         let own = self.auth.lookup(&user).await?;
-        let groups = own.iter().flat_map(|own| GROUPS.iter().find_map(|key| own.extra.get(*key)));
-        let groups = groups.flat_map(|groups| groups.split(',')).map(|group| group.trim().to_owned());
-        Ok(AclPrincipal { user, groups: groups.filter(|group| !group.is_empty()).collect() })
+        Ok(AclPrincipal { user, groups: own.as_ref().map(groups_of).unwrap_or_default() })
     }
 
     /// Opens a shared-mailbox session at the target account's owner.
-    async fn open_shared_session(
+    pub(super) async fn open_shared_session(
         &self,
         acting: ActingUser,
         mut open: RelayOpen,

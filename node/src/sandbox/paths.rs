@@ -77,18 +77,24 @@ impl AllowedPaths {
         Ok(paths)
     }
 
-    fn add_mail(&mut self, Config { node, mail, sieve, dict, log, .. }: &Config) {
+    fn add_mail(&mut self, Config { node, mail, acl, sieve, dict, log, .. }: &Config) {
         self.writable
             .extend([&node.state_dir, &mail.root].into_iter().chain(mail.alternative_volume()).cloned());
         self.writable.extend(log.audit.iter().chain([&node.admin_socket]).flat_map(|file| around(file)));
 
+        let public: Vec<_> = acl.namespace.iter().filter_map(config::PublicNamespace::store).collect();
         let stores = mail
             .location
             .iter()
+            .chain(&public)
             .flat_map(|at| [&at.root].into_iter().chain(&at.alternative).chain(&at.mbox_inbox));
         let dicts = dict.iter().filter(|dict| dict.driver == DictDriver::File).flat_map(|dict| &dict.path);
         self.writable
             .extend(stores.chain(dicts).filter_map(UserPath::common_prefix).flat_map(|path| around(&path)));
+
+        let indexes =
+            acl.namespace.iter().flat_map(|namespace| &namespace.private_index).chain(&acl.private_index);
+        self.readable.extend(indexes.filter_map(UserPath::common_prefix));
 
         let on_imap = sieve.imap.iter().flat_map(|entry| [&entry.before, &entry.after]).flatten();
         let scripts =

@@ -37,7 +37,9 @@ pub(super) fn open(
 
     let secret = options::decoy_secret(&**fs, &config.node.state_dir)?;
     let open = |source: &_| options::user_source(source, keys, &scripts).map_err(Into::into);
-    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(fs), directory.clone(), &open);
+    let public = config.acl.namespace.iter().filter_map(config::PublicNamespace::entry).collect();
+    let options = auth::Options { public, ..config.auth.options(secret) };
+    let auth = Authenticator::new(options, Arc::clone(fs), directory.clone(), &open);
     let mut auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
     auth.login_hook = hooks.clone().map(Hooks::login_hook);
     Ok((Arc::new(auth), dicts, hooks))

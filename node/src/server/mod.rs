@@ -81,6 +81,7 @@ use crate::pool::Pool;
 use crate::rebalance::{self, drain_idle, evacuate, handover};
 use crate::server::peer_listener::PeerHandlers;
 use crate::server::sockets::{Sockets, StdListener};
+use crate::services::private_index::PrivateIndexes;
 use crate::services::{LastLogin, LocalSharedQueue, Services};
 use crate::telemetry::metrics::Metrics;
 use crate::time;
@@ -301,7 +302,7 @@ fn delivery_filter(
 ) -> Result<Filter> {
     let name = options::node_name(config);
     let names = protocols::names(config);
-    let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
+    let sharing = protocols::sharing(&config.acl).unwrap_or_default();
 
     let mut filter = Filter::new(config, &name, names, sharing, volume, dicts.clone(), programs)?;
     filter.hooks = hooks;
@@ -327,7 +328,7 @@ fn assemble(
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
     let events = search_options::events(&config, &keys, &metrics, &storage, hooks.clone())
         .map_err(Misconfigured::of)?;
-    let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
+    let sharing = protocols::sharing(&config.acl).unwrap_or_default();
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -389,6 +390,7 @@ fn assemble(
         departures: Departures::default(),
         local_shared: LocalSharedQueue::default(),
         sharing,
+        private_indexes: PrivateIndexes::new(&config.acl),
         names: protocols::names(&config),
     };
 

@@ -4,19 +4,21 @@
 
 pub(crate) mod backup;
 pub(crate) mod lifecycle;
+pub(crate) mod private_index;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use account::access::Sharing;
 use async_trait::async_trait;
 use auth::passdb::Lookup;
 use auth::variables::Template;
 use auth::{Authenticator, UserRecord};
 use catalog::Generation;
 use codec::imap::MailboxNaming;
+use model::AccountId;
 use model::ownership::OwnerNode;
 use model::user::account_id;
-use model::{AccountId, MailboxName};
 use replication::standby::Standby;
 use rpc::relay::RelayOpen;
 use store::spool::{Incoming, Spool};
@@ -66,8 +68,8 @@ pub struct Services {
     pub standby: Arc<Standby>,
     /// Entry point for shared-mailbox sessions whose target account is on this node.
     pub local_shared: LocalSharedQueue,
-    /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
-    pub sharing: Option<MailboxName>,
+    pub sharing: Arc<Sharing>,
+    pub(crate) private_indexes: private_index::PrivateIndexes,
     /// How mailbox names are represented in IMAP.
     pub names: MailboxNaming,
 }
@@ -152,7 +154,9 @@ impl Services {
         }
 
         account.begin_peer_wait();
-        self.quotas.apply(&account, record.user.as_str(), &record.extra);
+        if !account.is_public() {
+            self.quotas.apply(&account, record.user.as_str(), &record.extra);
+        }
         Ok(account)
     }
 

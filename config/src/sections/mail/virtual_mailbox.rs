@@ -38,6 +38,8 @@ impl VirtualMailbox {
                     | SearchKey::Recent
                     | SearchKey::New
                     | SearchKey::Old
+                    | SearchKey::Mailbox(_)
+                    | SearchKey::RealUid(_)
                     | SearchKey::ModSeq(_)
             )
         };

@@ -135,6 +135,11 @@ pub enum Change {
         to: MailboxName,
     },
     EditFlags(EditFlags),
+    /// A change by a guest who has a `\Seen` of their own.
+    PrivateSeen {
+        reader: String,
+        change: SeenChange,
+    },
     Expunge {
         mailbox: MailboxRef,
         which: Expunge,
@@ -277,6 +282,14 @@ pub struct EditFlags {
     pub flags: Vec<Flag>,
     /// RFC 7162 §3.1.3: messages changed since are left alone and named in the reply.
     pub unchanged_since: Option<ModSeq>,
+}
+
+#[derive(Clone, Debug)]
+pub enum SeenChange {
+    /// `\Seen` changes for the reader, and the other flags for all users.
+    Edit(EditFlags),
+    /// Takes over the UIDs that the reader has seen at another server. Later changes in Roost take precedence.
+    Adopt { mailbox: MailboxId, uid_validity: UidValidity, uids: Vec<Uid> },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

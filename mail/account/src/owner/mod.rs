@@ -339,7 +339,8 @@ impl Owner {
             Change::Replace { from, uid, append } => self.replace(now, from, uid, append),
             Change::Copy { from, uids, to } => self.copy(now, from, &uids, &to),
             Change::Move { from, uids, to } => self.move_messages(now, from, &uids, &to),
-            Change::EditFlags(edit) => self.edit_flags(now, &edit),
+            Change::EditFlags(edit) => self.edit_flags(now, &edit, None),
+            Change::PrivateSeen { reader, change } => self.change_seen(now, &reader, change),
             Change::Expunge { mailbox, which } => self.expunge(now, mailbox, which),
             Change::Create { name, special_use } => self.create(now, &name, special_use),
             Change::Delete { name } => self.delete(now, &name),
@@ -383,6 +384,7 @@ impl Owner {
     ) -> Vec<Result<AccountResponse, Refused>> {
         if !self.batch.records.is_empty() {
             self.skip_uncommitted(now);
+            self.carry_seen(now);
         }
 
         let batch = std::mem::take(&mut self.batch);

@@ -62,6 +62,8 @@ pub struct Limits {
     /// The POP3 UIDL format, which should match the previous server's.
     pub uidl_format: UidlFormat,
     pub accents: Accents,
+    /// True for the account of a public namespace. A new top-level mailbox then starts with the ACL of INBOX.
+    pub is_public: bool,
 }
 
 impl Default for Limits {
@@ -80,6 +82,7 @@ impl Default for Limits {
             whole_checkpoint_bytes: 1 << 20,
             uidl_format: UidlFormat::default(),
             accents: Accents::Matter,
+            is_public: false,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The access control lists of an account's mailboxes, as readers see them (RFC 4314).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::rights::{AccessList, AclPrincipal, Right};
 use model::{AccountState, MailboxId};
@@ -37,6 +37,14 @@ impl AccessLists {
     /// Returns `None` if the mailbox has no ACL, so that only the account's user has access.
     pub fn get(&self, mailbox: MailboxId) -> Option<&AccessList> {
         self.0.get(&mailbox)
+    }
+
+    /// The identifiers that have the lookup right on some mailbox, unless a negative entry takes it away.
+    pub fn grantees(&self) -> BTreeSet<&str> {
+        let entries = self.0.values().flat_map(AccessList::iter);
+        let listing = entries
+            .filter(|(identifier, rights)| !identifier.starts_with('-') && rights.contains(Right::Lookup));
+        listing.map(|(identifier, _)| identifier).collect()
     }
 
     /// Whether the user has the lookup right on the mailbox, ignoring groups.

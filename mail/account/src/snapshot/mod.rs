@@ -12,8 +12,10 @@ pub(crate) mod columns;
 pub mod legacy_metadata;
 mod mailboxes;
 pub mod metadata;
+pub mod private_seen;
 pub mod quota;
 pub mod scripts;
+pub(crate) mod seen_counters;
 pub mod sieve_history;
 pub mod uidl;
 pub mod user_history;
@@ -32,8 +34,10 @@ use serde::{Deserialize, Serialize};
 use crate::snapshot::acl::AccessLists;
 use crate::snapshot::chunks::{MessageList, is_unseen};
 use crate::snapshot::metadata::Metadata;
+use crate::snapshot::private_seen::{PrivateSeen, SeenMarks};
 use crate::snapshot::quota::{QuotaAmount, QuotaLimits};
 use crate::snapshot::scripts::Scripts;
+use crate::virtual_mailbox::Origins;
 
 pub use crate::snapshot::columns::{BaseName, BodyChecksum};
 pub use mailboxes::{MailboxChange, Mailboxes};
@@ -54,6 +58,9 @@ pub struct Snapshot {
     pub metadata: Arc<Metadata>,
     pub scripts: Arc<Scripts>,
     pub access: Arc<AccessLists>,
+    pub private_seen: PrivateSeen,
+    /// The users who may share mailboxes with this account's user. The node adds them for that user's sessions.
+    pub sharers: Vec<Arc<str>>,
     /// The total wire size of all visible messages.
     pub used_bytes: u64,
     pub messages: u64,
@@ -85,7 +92,11 @@ pub struct VisibleVersion {
 impl Snapshot {
     /// The snapshot of an account without records.
     pub(crate) fn empty(account: AccountId) -> Arc<Self> {
-        Arc::new(Self {
+        Arc::new(Self::blank(account))
+    }
+
+    pub(crate) fn blank(account: AccountId) -> Self {
+        Self {
             account,
             epoch: Epoch::from_u64(0),
             lsn: 0,
@@ -94,6 +105,8 @@ impl Snapshot {
             metadata: Arc::default(),
             scripts: Arc::default(),
             access: Arc::default(),
+            private_seen: PrivateSeen::default(),
+            sharers: Vec::new(),
             used_bytes: 0,
             messages: 0,
             quota: Arc::default(),
@@ -103,7 +116,7 @@ impl Snapshot {
             unadopted: BTreeMap::new(),
             missing_usage: BTreeMap::new(),
             shown: None,
-        })
+        }
     }
 
     /// Looks a name up, under any equivalent spelling.
@@ -154,6 +167,10 @@ pub struct MailboxView {
     pub recent: Arc<AtomicU32>,
     pub(crate) messages: MessageList,
     pub(crate) vanished: Vanished,
+    /// The flags that replace `\Seen` in `messages`, if this is the view of a guest with flags of their own.
+    pub(crate) reader: Option<Arc<SeenMarks>>,
+    /// Where the messages of a virtual mailbox are.
+    pub(crate) origins: Option<Arc<Origins>>,
 }
 
 /// UIDs that were expunged, with the modseq of each expunge, ascending by modseq (RFC 7162 §3.2.10).
@@ -255,6 +272,33 @@ impl MessageView {
 }
 
 impl MailboxView {
+    /// This view with a guest's own `\Seen` flags.
+    pub(crate) fn for_reader(&self, marks: Arc<SeenMarks>) -> Self {
+        Self { unseen: marks.unseen(self.uid_validity, &self.messages), reader: Some(marks), ..self.clone() }
+    }
+
+    fn shown(&self, mut message: MessageView) -> MessageView {
+        if let Some(marks) = &self.reader {
+            marks.show(self.uid_validity, message.uid, &mut message.flags);
+        }
+        message
+    }
+
+    fn shown_flags(&self, mut message: MessageFlags) -> MessageFlags {
+        if let Some(marks) = &self.reader {
+            marks.show(self.uid_validity, message.uid, &mut message.flags);
+        }
+        message
+    }
+
+    /// The stored mailbox that has a message, and its UID there.
+    pub fn origin(&self, uid: Uid) -> Option<(MailboxId, Uid)> {
+        match &self.origins {
+            Some(origins) => origins.of(uid).map(|(source, uid)| (source.mailbox, uid)),
+            None => Some((self.id, uid)),
+        }
+    }
+
     pub fn len(&self) -> u32 {
         self.messages.len()
     }
@@ -265,7 +309,7 @@ impl MailboxView {
 
     /// The message at this rank, counted from 0 (sequence number less one).
     pub fn get(&self, rank: u32) -> Option<MessageView> {
-        self.messages.get(rank)
+        self.messages.get(rank).map(|message| self.shown(message))
     }
 
     /// Rank of the message with this UID, or of the first with a greater one.
@@ -274,16 +318,17 @@ impl MailboxView {
     }
 
     pub fn by_uid(&self, uid: Uid) -> Option<MessageView> {
-        self.messages.by_uid(uid)
+        self.messages.by_uid(uid).map(|message| self.shown(message))
     }
 
     /// A faster [`by_uid`](Self::by_uid) for many lookups of nearby UIDs.
     pub fn finder(&self) -> impl FnMut(Uid) -> Option<MessageView> {
-        self.messages.finder()
+        let mut find = self.messages.finder();
+        move |uid| find(uid).map(|message| self.shown(message))
     }
 
     pub fn flags_of(&self, uid: Uid) -> Option<MessageFlags> {
-        self.messages.marks_of(uid)
+        self.messages.marks_of(uid).map(|message| self.shown_flags(message))
     }
 
     /// The greatest UID that a message has.
@@ -297,22 +342,22 @@ impl MailboxView {
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = MessageView> {
-        self.messages.iter()
+        self.messages.iter().map(|message| self.shown(message))
     }
 
     /// Like [`iter`](Self::iter), for a single pass over a large mailbox. It leaves no pages in memory.
     pub fn scan(&self) -> impl Iterator<Item = MessageView> {
-        self.messages.scan()
+        self.messages.scan().map(|message| self.shown(message))
     }
 
     /// Messages from this rank on.
     pub fn iter_from(&self, rank: u32) -> impl Iterator<Item = MessageView> {
-        self.messages.iter_from(rank)
+        self.messages.iter_from(rank).map(|message| self.shown(message))
     }
 
     /// The mutable attributes of the messages from this rank on.
     pub fn flags_from(&self, rank: u32) -> impl Iterator<Item = MessageFlags> {
-        self.messages.marks_from(rank)
+        self.messages.marks_from(rank).map(|message| self.shown_flags(message))
     }
 
     /// The UIDs of the messages flagged `\Deleted`, ascending.
@@ -329,6 +374,9 @@ impl MailboxView {
     pub fn first_unseen(&self) -> Option<u32> {
         if self.unseen == 0 {
             return None;
+        }
+        if let Some(marks) = &self.reader {
+            return Some(marks.leading_seen(self.uid_validity, &self.messages));
         }
         self.rank_of(self.messages.matching_uids(|some| some.has_unseen).next()?).ok()
     }
@@ -428,6 +476,8 @@ impl MailboxView {
             recent: Arc::new(AtomicU32::new(recent)),
             messages: MessageList::default(),
             vanished: Vanished::default(),
+            reader: None,
+            origins: None,
         }
     }
 
@@ -456,7 +506,8 @@ impl MailboxView {
         let known = Self::from_messages(self.id, self.uid_validity, messages);
         let recent = Arc::clone(&self.recent);
         let vanished = self.vanished.clone();
-        Self { uid_next, highest_modseq, recent, vanished, kind: self.kind, ..known }
+        let origins = self.origins.clone();
+        Self { uid_next, highest_modseq, recent, vanished, origins, kind: self.kind, ..known }
     }
 
     /// Sets the expunge history, which must ascend by modseq. Expunges at or before `forgotten_to` are

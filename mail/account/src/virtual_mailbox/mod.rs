@@ -7,6 +7,7 @@
 //! - A UID is durable before a client sees it, and is never given to another message.
 //! - Each change has a higher mod-sequence than any that the mailbox has shown, also after a reload.
 
+mod origins;
 mod refresh;
 mod requests;
 mod uid_map;
@@ -23,6 +24,7 @@ use crate::api::now::Now;
 use crate::reader::query::Query;
 use crate::reader::{ReadError, Reader};
 use crate::snapshot::{MailboxEntry, MailboxKind, MailboxView, Snapshot};
+pub(crate) use origins::Origins;
 use refresh::LoadedMailbox;
 pub use uid_map::discard_map;
 
@@ -81,15 +83,8 @@ pub struct VirtualMailbox {
     pub id: MailboxId,
     /// Locked during a refresh, which does I/O.
     loaded: Mutex<Option<Box<LoadedMailbox>>>,
-    published: RwLock<Option<PublishedView>>,
-}
-
-struct PublishedView {
-    view: Arc<MailboxView>,
-    sources: Vec<MailboxRef>,
-    /// Each UID with its index in `sources` and its UID there, ascending. Removed messages stay, because a session
-    /// may not know of the removal yet.
-    origins: Vec<(Uid, u32, Uid)>,
+    published: RwLock<Option<Arc<MailboxView>>>,
+    origins: Arc<Origins>,
 }
 
 impl VirtualMailbox {
@@ -100,20 +95,18 @@ impl VirtualMailbox {
             id: MailboxId::from_bytes(std::array::from_fn(|at| hash[at])),
             loaded: Mutex::default(),
             published: RwLock::default(),
+            origins: Arc::default(),
         }
     }
 
     /// The view after the last refresh.
     pub fn view(&self) -> Option<Arc<MailboxView>> {
-        self.published.read().as_ref().map(|published| Arc::clone(&published.view))
+        self.published.read().clone()
     }
 
     /// The real mailbox and UID of a message.
     pub fn origin(&self, uid: Uid) -> Option<(MailboxRef, Uid)> {
-        let published = self.published.read();
-        let PublishedView { sources, origins, .. } = published.as_ref()?;
-        let (_, source, uid) = origins[origins.binary_search_by_key(&uid, |origin| origin.0).ok()?];
-        Some((*sources.get(source as usize)?, uid))
+        self.origins.of(uid)
     }
 
     /// A stored mailbox of the same name takes precedence, so that no mail is hidden.
@@ -165,20 +158,8 @@ impl VirtualMailbox {
         let mut loaded = known.map_or_else(|| LoadedMailbox::load(self, context), Ok)?;
         loaded.refresh(&self.definition, context)?;
 
-        let mut published = self.published.write();
-        let known = published.take().filter(|known| known.view.uid_validity == loaded.view.uid_validity);
-        let mut origins = known.map(|known| known.origins).unwrap_or_default();
-        let new = loaded.map.rows.partition_point(|row| origins.last().is_some_and(|last| row.uid <= last.0));
-        origins.extend(loaded.map.rows[new..].iter().map(|row| (row.uid, row.source, row.source_uid)));
-        let sources = loaded
-            .map
-            .head
-            .sources
-            .iter()
-            .map(|source| MailboxRef { mailbox: source.id, uid_validity: Some(source.uid_validity) })
-            .collect();
-
-        *published = Some(PublishedView { view: Arc::clone(&loaded.view), sources, origins });
+        self.origins.update(&loaded.map);
+        *self.published.write() = Some(Arc::clone(&loaded.view));
         *slot = Some(loaded);
         Ok(())
     }
@@ -193,6 +174,7 @@ impl VirtualMailbox {
         if let Some(mut loaded) = self.loaded.try_lock() {
             *loaded = None;
             *self.published.write() = None;
+            self.origins.clear();
         }
     }
 }

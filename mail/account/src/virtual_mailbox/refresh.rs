@@ -106,6 +106,7 @@ impl LoadedMailbox {
         let empty = MailboxView::empty(mailbox.id, map.head.uid_validity, u32::MAX);
         let view = Arc::new(MailboxView {
             kind: MailboxKind::Virtual,
+            origins: Some(Arc::clone(&mailbox.origins)),
             uid_next: map.head.uid_next,
             highest_modseq: map.head.highest_modseq,
             vanished: Vanished::new(map.head.highest_modseq, Vec::new()),

@@ -32,9 +32,10 @@ impl Request {
             }
             Change::Rename { from, to } => (None, vec![from, to]),
             Change::Annotate { mailbox, .. } => (None, mailbox.iter().collect()),
-            Change::Subscribe { .. } | Change::EditScript(_) | Change::RecordSieveHistory(_) => {
-                (None, Vec::new())
-            }
+            Change::Subscribe { .. }
+            | Change::PrivateSeen { .. }
+            | Change::EditScript(_)
+            | Change::RecordSieveHistory(_) => (None, Vec::new()),
         }
     }
 }

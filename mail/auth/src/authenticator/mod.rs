@@ -59,6 +59,8 @@ pub struct Options {
     pub userdbs: Vec<(PassdbOptions, DatabaseRules)>,
     /// The databases of master users, who may log in as any user.
     pub masters: Vec<(PassdbOptions, DatabaseRules)>,
+    /// The accounts of the public namespaces. They are in no database, have no password and are not recipients.
+    pub public: Vec<PassdbEntry>,
     /// Separates the two names in `USER*MASTER`. Empty disables that form.
     pub master_separator: String,
     /// Rewrites each name before it is looked up.
@@ -89,6 +91,7 @@ impl Default for Options {
             passdbs: Vec::new(),
             userdbs: Vec::new(),
             masters: Vec::new(),
+            public: Vec::new(),
             master_separator: "*".to_owned(),
             username_format: None,
             username_chars: String::new(),
@@ -354,7 +357,8 @@ impl Authenticator {
         let entry = self.resolve(move |users| {
             let listed =
                 users.userdbs.iter().map(|userdb| userdb.query(&lookup)).collect::<Result<Vec<_>, _>>()?;
-            let found = if listed.iter().any(Option::is_some) { users.find(&lookup)? } else { None };
+            let is_known = listed.iter().any(Option::is_some) || users.public_entry(&lookup.user).is_some();
+            let found = if is_known { users.find(&lookup)? } else { None };
             found.map_or_else(|| users.removed_entry(&lookup.user), Ok)
         });
         Ok(Some(record(entry.await?)))
@@ -370,7 +374,8 @@ impl Authenticator {
     /// or `None` if it is invalid.
     pub fn name(&self, user: &str) -> Option<UserName> {
         let name = UserName::parse(user, self.default_realm.as_deref()).ok()?;
-        self.username_format.as_ref().map_or(Some(name.clone()), |format| format.rename(name))
+        let format = self.username_format.as_ref().filter(|_| self.users.public_entry(&name).is_none());
+        format.map_or(Some(name.clone()), |format| format.rename(name))
     }
 
     /// Like [`Self::name`], for the name of a login or a recipient.

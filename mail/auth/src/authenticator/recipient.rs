@@ -28,6 +28,7 @@ impl Authenticator {
 
 impl UserResolver {
     fn recipient(&self, mut lookups: Vec<Lookup>) -> Result<Option<UserRecord>, Unavailable> {
+        lookups.retain(|lookup| self.public_entry(&lookup.user).is_none());
         if let [whole, bare] = &lookups[..]
             && !self.may_be_user(whole, bare)?
         {

@@ -332,3 +332,33 @@ async fn a_reused_user_name_does_not_open_the_previous_users_account() {
         ["lovelace@example.org"]
     );
 }
+
+#[tokio::test]
+async fn a_master_user_logs_in_by_scram() {
+    let site = fixture_with(USERS, |options| {
+        let master =
+            StaticPassdbOptions { password: "{PLAIN}key".to_owned(), users: vec!["admin".to_owned()] };
+        options.masters = vec![(PassdbOptions::Static(master), DatabaseRules::default())];
+    });
+    assert_eq!(user_of(scram(&site, "ada*admin", "key").await.1.outcome).as_deref(), Some("ada@example.org"));
+    for (user, password) in [("ada*admin", "secret"), ("ada*grace", "secret"), ("admin", "key")] {
+        assert_eq!(scram(&site, user, password).await.1.outcome, LoginOutcome::BadCredentials, "{user}");
+    }
+}
+
+#[tokio::test]
+async fn a_public_account_is_no_user_even_if_every_name_is_accepted() {
+    let name = UserName::parse("office@public.invalid", None).unwrap();
+    let site = fixture_with(USERS, |options| {
+        let everybody = StaticPassdbOptions { password: "{PLAIN}key".to_owned(), users: Vec::new() };
+        options.passdbs = vec![(PassdbOptions::Static(everybody), DatabaseRules::default())];
+        options.username_format = Template::parse("%Ln").ok();
+        options.public = vec![PassdbEntry {
+            nologin: true,
+            ..PassdbEntry::new(name.clone(), crate::passdb::Secret::Never)
+        }];
+    });
+    assert_eq!(site.auth.lookup(name.as_str()).await.unwrap().unwrap().user, name);
+    assert_eq!(login(&site, name.as_str(), "key").await, LoginOutcome::Disabled);
+    assert_eq!(site.auth.recipient(name.as_str(), None, "lmtp").await.unwrap(), None);
+}

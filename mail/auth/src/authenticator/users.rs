@@ -23,6 +23,7 @@ pub(super) struct UserResolver {
     pub(super) userdbs: Vec<Database>,
     pub(super) masters: Vec<Database>,
     pub(super) denied: Vec<Database>,
+    public: Vec<PassdbEntry>,
     pub(super) storage: Arc<dyn AccountStorage>,
 }
 
@@ -73,7 +74,13 @@ impl UserResolver {
             open_all(&options.passdbs, &[])?.into_iter().partition(|passdb| passdb.rules.deny);
         let userdbs =
             if options.userdbs.is_empty() { passdbs.clone() } else { open_all(&options.userdbs, &passdbs)? };
-        Ok(Self { masters: open_all(&options.masters, &[])?, passdbs, userdbs, denied, storage })
+        let public = options.public.clone();
+        Ok(Self { masters: open_all(&options.masters, &[])?, passdbs, userdbs, denied, public, storage })
+    }
+
+    /// The entry of a public namespace's account.
+    pub(super) fn public_entry(&self, user: &UserName) -> Option<&PassdbEntry> {
+        self.public.iter().find(|entry| entry.user == *user)
     }
 
     /// Returns the first entry that a login can be checked against, and the place to go on from if that fails.
@@ -159,6 +166,9 @@ impl UserResolver {
         if self.storage.is_reserved(user) {
             return Ok(None);
         }
+        if let Some(entry) = self.public_entry(user) {
+            return Ok(Some(entry.clone()));
+        }
 
         let Some(found) = first_entry(&self.userdbs, lookup)? else { return Ok(None) };
         let (mut owner, mut passdb) = self.usual_spelling(lookup, &found.0)?.unwrap_or(found);
@@ -191,7 +201,10 @@ impl UserResolver {
 
     /// Lists one user for each account.
     pub(super) fn list(&self, range: &UserRange) -> Result<Vec<ListedUser>, Unavailable> {
-        let mut users = Vec::new();
+        let public = self.public.iter().filter(|entry| range.admits(&entry.user));
+        let mut users: Vec<_> = public
+            .map(|entry| ListedUser { user: entry.user.clone(), account: entry.account.clone() })
+            .collect();
         for userdb in &self.userdbs {
             users.extend(self.owners_in(userdb, range.clone())?);
         }

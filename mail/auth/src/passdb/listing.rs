@@ -28,6 +28,15 @@ impl UserRange {
         Self { start: Bound::Excluded(name.to_owned()), limit }
     }
 
+    /// Whether the name is not before the start.
+    pub(crate) fn admits(&self, name: &UserName) -> bool {
+        match &self.start {
+            Bound::Included(start) => name.as_str() >= start.as_str(),
+            Bound::Excluded(start) => name.as_str() > start.as_str(),
+            Bound::Unbounded => true,
+        }
+    }
+
     /// Combines this range of several listings.
     pub(crate) fn merge(&self, mut users: Vec<ListedUser>) -> Vec<ListedUser> {
         users.sort();
@@ -59,11 +68,7 @@ impl SortedNames {
     }
 
     pub(crate) fn range(&self, range: &UserRange) -> impl Iterator<Item = &UserName> {
-        let first = self.names.partition_point(|name| match &range.start {
-            Bound::Included(start) => name.as_str() < start.as_str(),
-            Bound::Excluded(start) => name.as_str() <= start.as_str(),
-            Bound::Unbounded => false,
-        });
+        let first = self.names.partition_point(|name| !range.admits(name));
         self.names[first..].iter().take(range.limit)
     }
 

@@ -485,6 +485,8 @@ fn key(out: &mut BytesMut, search_key: &SearchKey) {
         SearchKey::Younger(seconds) => put(out, format_args!("YOUNGER {seconds}")),
         SearchKey::Sequence(set) => put(out, set),
         SearchKey::Uid(set) => put(out, format_args!("UID {set}")),
+        SearchKey::Mailbox(pattern) => text(out, "X-MAILBOX", pattern),
+        SearchKey::RealUid(set) => put(out, format_args!("X-REAL-UID {set}")),
         SearchKey::All => put(out, "ALL"),
         SearchKey::Answered => put(out, "ANSWERED"),
         SearchKey::Deleted => put(out, "DELETED"),

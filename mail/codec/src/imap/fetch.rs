@@ -17,6 +17,10 @@ pub enum FetchItem {
     ModSeq,
     EmailId,
     ThreadId,
+    /// Dovecot's `X-MAILBOX`: the stored mailbox that has the message.
+    Mailbox,
+    /// Dovecot's `X-REAL-UID`: the UID in that mailbox.
+    RealUid,
     /// `BODY[...]` and, with `peek`, `BODY.PEEK[...]`.
     Section {
         peek: bool,
@@ -57,6 +61,8 @@ impl FetchItem {
             | Self::BodyStructure
             | Self::ModSeq
             | Self::EmailId
+            | Self::Mailbox
+            | Self::RealUid
             | Self::ThreadId
             | Self::BinarySize(_)
             | Self::Preview
@@ -86,6 +92,8 @@ impl FetchItem {
             | Self::BodyStructure
             | Self::ModSeq
             | Self::EmailId
+            | Self::Mailbox
+            | Self::RealUid
             | Self::Preview
             | Self::Snippet
             | Self::ThreadId => None,

@@ -100,6 +100,17 @@ impl FetchWriter {
         string(out, text);
     }
 
+    /// `name` is in its wire form.
+    pub fn mailbox(&mut self, out: &mut BytesMut, name: &str) {
+        self.item(out, "X-MAILBOX ");
+        put(out, astring(name));
+    }
+
+    pub fn real_uid(&mut self, out: &mut BytesMut, uid: Uid) {
+        self.item(out, "X-REAL-UID ");
+        number(out, uid.get().into());
+    }
+
     pub fn snippet(&mut self, out: &mut BytesMut, text: &[u8]) {
         self.item(out, "SNIPPET (FUZZY ");
         string(out, text);
@@ -190,6 +201,8 @@ impl fmt::Display for ResponseName<'_> {
             FetchItem::ModSeq => f.write_str("MODSEQ"),
             FetchItem::EmailId => f.write_str("EMAILID"),
             FetchItem::ThreadId => f.write_str("THREADID"),
+            FetchItem::Mailbox => f.write_str("X-MAILBOX"),
+            FetchItem::RealUid => f.write_str("X-REAL-UID"),
             FetchItem::Rfc822 => f.write_str("RFC822"),
             FetchItem::Rfc822Header => f.write_str("RFC822.HEADER"),
             FetchItem::Rfc822Text => f.write_str("RFC822.TEXT"),

@@ -61,6 +61,10 @@ pub enum SearchKey {
     Subject(Vec<u8>),
     Text(Vec<u8>),
     ThreadId(String),
+    /// Dovecot's `X-MAILBOX`: a pattern for the stored mailbox that has the message.
+    Mailbox(Vec<u8>),
+    /// Dovecot's `X-REAL-UID`: the UID in that mailbox.
+    RealUid(SequenceSet),
     To(Vec<u8>),
     Uid(SequenceSet),
     Unanswered,

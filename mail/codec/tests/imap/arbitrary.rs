@@ -212,6 +212,7 @@ fn fetch_items(extensions: bool) -> impl Strategy<Value = Vec<FetchItem>> {
     ];
     if extensions {
         plain.extend([FetchItem::ModSeq, FetchItem::EmailId, FetchItem::ThreadId, FetchItem::SaveDate]);
+        plain.extend([FetchItem::Mailbox, FetchItem::RealUid]);
     }
     let all = plain.len();
     (subsequence(plain, 0..=all), vec(octets, 1..3)).prop_map(|(mut items, octets)| {

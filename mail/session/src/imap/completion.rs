@@ -26,6 +26,9 @@ impl Imap {
             (CommandState::Account(then), BackendReply::Account(result)) => {
                 self.account_answered(tag, name, then, result)
             }
+            (CommandState::AddingSeen(adding), BackendReply::Account(result)) => {
+                self.adding_answered(tag, name, *adding, result)
+            }
             (CommandState::Append(append), BackendReply::Read(read)) if append.url.is_some() => {
                 self.url_answered(tag, name, append, read)
             }
@@ -59,7 +62,7 @@ impl Imap {
         }
     }
 
-    fn account_answered(
+    pub(super) fn account_answered(
         &mut self,
         tag: Tag,
         name: &'static str,

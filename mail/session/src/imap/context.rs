@@ -85,18 +85,18 @@ pub(super) fn pin_messages(key: &mut SearchKey, criteria: &Criteria<'_>) {
     if (matches!(key, SearchKey::Sequence(_)) || *key == SearchKey::Uid(SequenceSet::SAVED))
         && let Ok(Query::Uids(ranges)) = criteria.query(key)
     {
-        let bounds: Vec<_> = ranges
-            .iter()
-            .map(|(first, last)| (Bound::Number(first.get()), Bound::Number(last.get())))
-            .collect();
-        let sets = bounds
-            .chunks(RANGES_MAX)
-            .filter_map(|bounds| SequenceSet::new(bounds.to_vec()))
-            .map(SearchKey::Uid);
-        *key = sets
-            .reduce(|one, other| SearchKey::Or(vec![one, other]))
-            .unwrap_or(SearchKey::Not(Box::new(SearchKey::All)));
+        *key = key_of_ranges(&ranges);
     }
+}
+
+/// The key that matches these ranges of UIDs.
+pub(super) fn key_of_ranges(ranges: &[(Uid, Uid)]) -> SearchKey {
+    let bounds: Vec<_> =
+        ranges.iter().map(|(first, last)| (Bound::Number(first.get()), Bound::Number(last.get()))).collect();
+    let sets =
+        bounds.chunks(RANGES_MAX).filter_map(|bounds| SequenceSet::new(bounds.to_vec())).map(SearchKey::Uid);
+    sets.reduce(|one, other| SearchKey::Or(vec![one, other]))
+        .unwrap_or(SearchKey::Not(Box::new(SearchKey::All)))
 }
 
 impl Imap {

@@ -97,6 +97,8 @@ impl Criteria<'_> {
             SearchKey::EmailId(id) => MessageId::parse_hex(id).map_or(Query::None, Query::Message),
             // Roost assigns no thread IDs (RFC 8474 §5.2).
             SearchKey::ThreadId(_) => Query::None,
+            // A session has replaced these keys, and no other caller accepts them.
+            SearchKey::Mailbox(_) | SearchKey::RealUid(_) => Query::None,
             SearchKey::Sequence(set) | SearchKey::Uid(set) if set.is_saved() => {
                 Query::Uids(self.saved.to_vec())
             }

@@ -16,6 +16,10 @@ impl Modes {
     pub(super) const REV2: Self = Self(1);
     const UTF8: Self = Self(2);
     pub(super) const UID_ONLY: Self = Self(4);
+    /// Not an extension: the shared-mailbox session files a message for a Sieve script.
+    pub const DELIVERY: Self = Self(8);
+    /// Not an extension: the shared-mailbox session only answers STATUS, and may end between commands.
+    pub(super) const POLLING: Self = Self(16);
     const NAMES: [(Self, &str); 3] =
         [(Self::REV2, "IMAP4rev2"), (Self::UTF8, "UTF8=ACCEPT"), (Self::UID_ONLY, "UIDONLY")];
 

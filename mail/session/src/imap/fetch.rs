@@ -28,6 +28,7 @@ use model::{Flag, ModSeq, SystemFlag, Uid};
 use super::fetch_binary::KnownLayout;
 use super::fetch_line::{FetchLine, FetchNeed, FetchPlan};
 use super::modseq::ClientModSeq;
+use super::origin::Origin;
 use super::selected::Selected;
 use super::updates::UpdateMode;
 use super::{CloseReason, CommandState, Imap, StartResult, Step, TaggedReply, bad, no, ok, prefetch};
@@ -87,6 +88,8 @@ pub(super) struct Message {
     pub(super) seen_now: bool,
     /// The prefetched message. Empty if the prefetch failed, and `None` if none was attempted.
     pub(super) ahead: Option<Bytes>,
+    /// Set just before the response is written, if X-MAILBOX or X-REAL-UID is requested.
+    pub(super) origin: Option<Origin>,
 }
 
 impl Fetch {
@@ -130,6 +133,7 @@ impl Fetch {
                     description: None,
                     seen_now: false,
                     ahead: None,
+                    origin: None,
                 });
                 if self.batch.len() == BATCH || space == 0 {
                     break;
@@ -266,7 +270,10 @@ impl Imap {
             {
                 fetch.wait = FetchWait::Ahead(messages.len());
                 self.request(BackendRequest::Read(Read::Whole { mailbox: fetch.held.id, messages }));
-            } else if let Some(message) = fetch.batch.pop_front() {
+            } else if let Some(mut message) = fetch.batch.pop_front() {
+                if fetch.plan.sends_origin() {
+                    message.origin = self.origin(&fetch.held, message.view.uid);
+                }
                 let recent =
                     self.selected().is_some_and(|selected| selected.recent.contains(message.view.uid));
                 let line =
@@ -353,14 +360,19 @@ impl Imap {
             return self.describe_batch(fetch);
         }
 
-        fetch.wait = FetchWait::Seen;
-        self.request(BackendRequest::Account(Request::Change(Change::EditFlags(EditFlags {
+        let edit = EditFlags {
             mailbox: (&*fetch.held).into(),
             uids: unseen,
             edit: FlagEdit::Add,
             flags: vec![Flag::System(SystemFlag::Seen)],
             unchanged_since: None,
-        }))));
+        };
+        // A guest may have lost the right since the FETCH began.
+        let Ok(request) = self.authorize(Request::Change(Change::EditFlags(edit))) else {
+            return self.describe_batch(fetch);
+        };
+        fetch.wait = FetchWait::Seen;
+        self.request(BackendRequest::Account(request));
     }
 
     fn describe_batch(&mut self, fetch: &mut Fetch) {

@@ -85,6 +85,10 @@ impl FetchPlan {
         octets.into_iter().any(|(section, partial)| partial.is_none() && is_whole(section))
     }
 
+    pub(super) fn sends_origin(&self) -> bool {
+        self.items.iter().any(|item| matches!(item.requested, FetchItem::Mailbox | FetchItem::RealUid))
+    }
+
     /// Whether FLAGS or MODSEQ is requested.
     pub(super) fn sends_state(&self) -> bool {
         self.items.iter().any(|item| matches!(item.requested, FetchItem::Flags | FetchItem::ModSeq))
@@ -112,6 +116,8 @@ fn fields_of(item: &FetchItem) -> Fields {
         | FetchItem::Rfc822Size
         | FetchItem::ModSeq
         | FetchItem::EmailId
+        | FetchItem::Mailbox
+        | FetchItem::RealUid
         | FetchItem::ThreadId => Fields::NONE,
     }
 }
@@ -320,6 +326,13 @@ impl FetchLine {
                 self.modseq_sent = true;
             }
             FetchItem::EmailId => writer.email_id(out, view.message),
+            // The stored mailbox may have been deleted meanwhile.
+            FetchItem::Mailbox => {
+                writer.mailbox(out, self.message.origin.as_ref().map_or("", |origin| &origin.mailbox))
+            }
+            FetchItem::RealUid => {
+                writer.real_uid(out, self.message.origin.as_ref().map_or(view.uid, |origin| origin.uid))
+            }
             FetchItem::ThreadId => writer.thread_id(out, None),
             FetchItem::Preview => writer.preview(out, description.map_or(b"", Description::preview)),
             FetchItem::Snippet => writer.snippet(out, description.map_or(b"", Description::preview)),

@@ -79,12 +79,11 @@ impl Imap {
             return self.list_deadline();
         }
 
-        let mut silent = self.timeout_at();
-        if let Some(retry_at) = self.watcher_retry_at() {
-            silent = silent.min(retry_at);
-        }
+        let others = [self.watcher_retry_at(), self.spare_deadline()];
+        let silent = others.into_iter().flatten().fold(self.timeout_at(), Instant::min);
         match self.running.as_ref().map(|running| &running.what) {
             Some(CommandState::Idle(idle)) => Some(silent.min(idle.keepalive_at)),
+            Some(CommandState::StartingWatchers(until)) => Some(silent.min(*until)),
             _ => Some(silent),
         }
     }
@@ -120,6 +119,9 @@ impl Imap {
 
         self.update_watchers();
         let now = self.now;
+        if self.spare_deadline().is_some_and(|until| now >= until) {
+            self.end_spare();
+        }
         let due = match self.running.as_mut().map(|running| &mut running.what) {
             Some(CommandState::Idle(idle)) if now >= idle.keepalive_at => {
                 idle.keepalive_at = now + KEEPALIVE;

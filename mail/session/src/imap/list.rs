@@ -124,26 +124,26 @@ impl Imap {
         let mut hosts = if listing.selection.special_use { Vec::new() } else { self.hosts() };
         if listing.selection.subscribed {
             hosts.retain(|host| subscriptions.iter().any(|name| host.contains(name)));
-        } else if !hosts.is_empty() {
-            self.list_prefix(&listing);
+        } else {
+            self.list_prefix(&hosts, &listing);
         }
         hosts.retain(|host| host.root.as_ref().is_some_and(|root| listing.may_match_from(root)));
         self.list_shared(tag, hosts, listing);
     }
 
-    /// A subscribed mailbox is listed by the account that has it. The levels above it belong to the client's session.
+    /// A subscribed mailbox is listed by the account that has it. The levels above that account belong to the
+    /// client's session.
     fn lists_subscription(&self, name: &MailboxName) -> bool {
         match self.user.as_ref().and_then(|user| user.guest.as_ref()) {
-            Some(guest) => guest.host().contains(name),
-            None => self.host_of(name).is_none_or(|host| !host.contains(name)),
+            Some(guest) => guest.contains(name),
+            None => self.host_of(name).is_none(),
         }
     }
 
-    /// Lists the prefix of the shared namespace, if it matches.
-    fn list_prefix(&mut self, listing: &PendingList) {
-        let Some(prefix) = self.options.sharing.as_ref().map(|sharing| sharing.prefix.clone()) else {
-            return;
-        };
+    /// Lists the prefix of the shared namespace, if it matches and one of the accounts is below it.
+    fn list_prefix(&mut self, hosts: &[SharedAccount], listing: &PendingList) {
+        let mut parents = hosts.iter().filter_map(|host| host.root.as_ref()?.parent());
+        let Some(prefix) = parents.next() else { return };
 
         if listing.matches(&prefix) {
             let mut attributes = vec![ListAttribute::NoSelect, ListAttribute::HasChildren];
@@ -168,7 +168,7 @@ impl Imap {
         let mut known = BTreeSet::new();
         for name in subscriptions.iter() {
             let levels: Vec<_> = std::iter::successors(Some(name.clone()), MailboxName::parent).collect();
-            let root = levels.iter().position(|level| roots.contains(level)).filter(|at| *at > 0);
+            let root = levels.iter().position(|level| roots.contains(level));
             known.extend(levels.into_iter().take(root.map_or(0, |at| at + 1)));
         }
 

@@ -13,7 +13,7 @@ use model::{MailboxId, MailboxName, SpecialUse};
 
 use super::quota::storage_units;
 use super::updates::UpdateMode;
-use super::{Imap, OnReply, Options, Sharing, StartResult, Step, TaggedReply, no, ok};
+use super::{Imap, OnReply, Options, StartResult, Step, TaggedReply, no, ok};
 
 /// A STATUS that is waiting for a fresh snapshot.
 pub(super) struct PendingStatus {
@@ -32,9 +32,12 @@ impl Imap {
 
     pub(super) fn namespace(&mut self) -> StartResult {
         let personal = [Namespace { prefix: String::new() }];
-        let of = |sharing: &Arc<Sharing>| Namespace { prefix: format!("{}{SEPARATOR}", sharing.prefix) };
-        let others: Vec<Namespace> = self.options.sharing.iter().map(of).collect();
-        self.encoder().namespace(&personal, &others, &[]);
+        let of = |prefix: &MailboxName| Namespace { prefix: format!("{prefix}{SEPARATOR}") };
+        let sharing = self.options.sharing.clone().unwrap_or_default();
+        let others: Vec<Namespace> = sharing.prefix.iter().map(of).collect();
+        let public: Vec<Namespace> =
+            sharing.namespaces.iter().map(|namespace| of(&namespace.prefix)).collect();
+        self.encoder().namespace(&personal, &others, &public);
         Ok(Step::Done(ok("Namespace completed")))
     }
 

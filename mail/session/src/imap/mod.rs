@@ -39,6 +39,7 @@ mod metadata;
 mod modseq;
 mod multi_search;
 mod notify;
+mod origin;
 mod out;
 mod prefetch;
 mod progress;
@@ -55,6 +56,7 @@ mod updates;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use account::access::{Guest, Purpose, Sharing};
 use account::{MailboxView, Request, Snapshot};
 use codec::imap::command::BadCommand;
 use codec::imap::framer::Limits;
@@ -64,8 +66,6 @@ use model::{MailboxName, SiteId};
 
 pub use enable::Modes;
 use shared::SharedSelection;
-pub use shared::Sharing;
-use shared::guest::Guest;
 use tagged::{AfterReply, TaggedReply, bad, client_bug, no, ok, result_of};
 
 use crate::export::SessionExport;
@@ -112,7 +112,7 @@ pub struct Options {
     pub site: Option<SiteId>,
     /// The wire format of mailbox names. ENABLE can switch the encoding to UTF-8.
     pub names: MailboxNaming,
-    /// The shared namespace, or `None` if sharing is disabled.
+    /// The namespaces of other accounts, or `None` if there are none.
     pub sharing: Option<Arc<Sharing>>,
     /// True if this node accepts no changes.
     pub reads_only: bool,
@@ -177,6 +177,7 @@ struct User {
     guest: Option<Box<Guest>>,
     /// The mailbox that is selected in another account.
     shared_selection: Option<Box<SharedSelection>>,
+    spare: Option<Box<shared::status::SpareSession>>,
 }
 
 impl User {
@@ -201,6 +202,7 @@ impl User {
             translated: None,
             guest: None,
             shared_selection: None,
+            spare: None,
         }
     }
 }
@@ -222,6 +224,9 @@ enum CommandState {
     Handshake,
     /// Waiting for the reply to an account request.
     Account(OnReply),
+    AddingSeen(Box<shared::guest::AddingSeen>),
+    /// NOTIFY waits until this time for the first STATUS responses of other accounts.
+    StartingWatchers(Instant),
     Append(Box<append::Append>),
     Idle(idle::Idle),
     Fetch(Box<fetch::Fetch>),
@@ -360,10 +365,15 @@ impl Imap {
 
         let LoggedIn { user: name, snapshot, final_data: _ } = logged_in;
         let mut user = User::new(name, Arc::clone(&snapshot));
-        user.condstore = visitor.condstore;
-        user.qresync = visitor.qresync;
-        let modes = visitor.modes;
-        user.guest = Guest::new(visitor).map(Box::new);
+        let GuestLogin { who, root, subscribed, condstore, qresync, modes } = visitor;
+        user.condstore = condstore;
+        user.qresync = qresync;
+
+        // Without a root, the account's own user arrives through another account, and sees every mailbox.
+        let sharing = imap.options.sharing.clone().unwrap_or_default();
+        let purpose = if modes.has(Modes::DELIVERY) { Purpose::Delivery } else { Purpose::Client };
+        user.guest =
+            root.map(|root| Box::new(Guest::new(&sharing, who, purpose, &user.name, root, subscribed)));
         user.set_snapshot(&snapshot);
 
         imap.user = Some(Box::new(user));
@@ -401,9 +411,10 @@ impl Imap {
     }
 
     fn request_account(&mut self, request: impl Into<Request>, then: OnReply) -> StartResult {
-        let request = self.authorize(request.into())?;
-        self.request(BackendRequest::Account(request));
-        Ok(Step::Running(CommandState::Account(then)))
+        let request = request.into();
+        let state = self.awaiting(&request, then);
+        self.request(BackendRequest::Account(self.authorize(request)?));
+        Ok(Step::Running(state))
     }
 
     /// Stores the snapshot unless it is older than the current one. Changes are reported to the client later.
@@ -439,9 +450,11 @@ impl Imap {
             CommandState::Sort(arrange) => self.sort_step(tag, name, arrange),
             CommandState::Forwarded(forwarded) => self.forward_step(tag, name, forwarded),
             CommandState::Transfer(transfer) => self.transfer_step(tag, name, transfer),
+            CommandState::StartingWatchers(until) => self.starting_watchers_step(tag, name, until),
             CommandState::Login
             | CommandState::HandOver
             | CommandState::Handshake
+            | CommandState::AddingSeen(_)
             | CommandState::Account(_) => {
                 self.suspend(tag, name, what);
                 false
@@ -466,8 +479,8 @@ impl Imap {
             return false;
         }
         if self.is_paused() && self.framer.is_between_commands() {
-            // A watcher cannot be exported. Its client's session starts another at the new owner.
-            if self.visitor.is_some() && self.may_push() {
+            // A watcher or a spare cannot be exported. Its client's session starts another at the new owner.
+            if (self.visitor.is_some() && self.may_push()) || self.has_mode(Modes::POLLING) {
                 self.end(CloseReason::Moved);
             }
             return false;
@@ -735,9 +748,9 @@ impl Session for Imap {
                 let selection = || user.shared_selection.as_ref().map(|selection| selection.mailbox.clone());
                 let own = |selected: &Selected| match &user.guest {
                     // Show the mailbox's name within this account.
-                    Some(guest) => guest
-                        .local_name(&selected.name)
-                        .map_or_else(|_| String::new(), |name| name.to_string()),
+                    Some(guest) => {
+                        guest.local_name(&selected.name).map_or_else(String::new, |name| name.to_string())
+                    }
                     None => selected.name.to_string(),
                 };
                 user.selected.as_deref().map(own).or_else(selection)

@@ -74,9 +74,7 @@ impl Imap {
     pub(super) fn notify_answered(&mut self, tag: &Tag, set: NotifySet) {
         self.end_notify();
         let Some(user) = &mut self.user else { return };
-        let notify = user.notify.insert(Notify::new(set.groups, Arc::clone(&user.snapshot)));
-        // A forwarding session polls with this command while its client runs none.
-        let mode = if self.visitor.is_some() { notify.update_mode() } else { UpdateMode::Any };
+        user.notify = Some(Notify::new(set.groups, Arc::clone(&user.snapshot)));
 
         if set.status {
             self.write_events(|events| {
@@ -84,7 +82,18 @@ impl Imap {
                     events.status(name, view, Event::MessageNew);
                 }
             });
+            if let Some(waiting) = self.await_watchers() {
+                return self.suspend(tag.clone(), "NOTIFY", waiting);
+            }
         }
+        self.notify_started(tag);
+    }
+
+    pub(super) fn notify_started(&mut self, tag: &Tag) {
+        // A forwarding session polls with this command while its client runs none.
+        let polling =
+            self.user.as_ref().and_then(|user| user.notify.as_ref()).filter(|_| self.visitor.is_some());
+        let mode = polling.map_or(UpdateMode::Any, |notify| notify.update_mode());
         self.finish(tag, ok("Notifications are on"), mode);
     }
 

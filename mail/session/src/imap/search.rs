@@ -159,6 +159,10 @@ impl Imap {
         }
 
         let latest = other.clone().or_else(|| self.latest());
+        if let Some(view) = &latest {
+            command.key.edit_leaves(&|key| self.resolve_origin_key(key, view));
+        }
+
         let now_unix_s = self.unix_s();
         let site = self.options.site;
         let translated = self.translated();

@@ -146,7 +146,7 @@ fn the_owner_answers_for_subscribed_shared_mailboxes() {
         S: * STATUS \"shared/bob@example.org/Plans\" (MESSAGES 1 UNSEEN 1)
         S: b OK List completed
         C: c LIST (SUBSCRIBED RECURSIVEMATCH) \"\" shared/%
-        S: * LIST (\\HasNoChildren) \"/\" \"shared/bob@example.org\" (\"CHILDINFO\" (\"SUBSCRIBED\"))
+        S: * LIST (\\NonExistent \\HasChildren) \"/\" \"shared/bob@example.org\" (\"CHILDINFO\" (\"SUBSCRIBED\"))
         S: c OK List completed
         ",
     );
@@ -341,4 +341,34 @@ fn append_limits_apply_to_shared_mailboxes() {
         S: b OK ...
         ",
     );
+}
+
+#[test]
+fn status_reuses_a_session_for_a_while_and_replaces_one_that_has_ended() {
+    let mut world = shared_by_bob("lr");
+    // A session that moves loses its spare.
+    world.moves = false;
+    world.bob().moves = false;
+    let poll = |world: &mut World, count: u32| {
+        let script = format!(
+            "C: a STATUS shared/bob@example.org/Plans (MESSAGES)
+            S: * STATUS \"shared/bob@example.org/Plans\" (MESSAGES {count})
+            S: a OK ..."
+        );
+        check_in(world, &script);
+        world.bob().clients.len()
+    };
+
+    assert_eq!(poll(&mut world, 1), 1);
+    world.bob().deliver("Plans", b"Subject: two\r\n\r\ntwo\r\n");
+    assert_eq!(poll(&mut world, 2), 1);
+
+    world.bob().input(0, session::Input::Kicked("the account has moved"));
+    assert_eq!(poll(&mut world, 2), 2);
+    world.advance(std::time::Duration::from_secs(30));
+    assert!(world.bob().clients[1].closed.is_some());
+
+    assert_eq!(poll(&mut world, 2), 3);
+    world.bob().share("Plans", "ada@example.org", "i");
+    check_in(&mut world, "C: b STATUS shared/bob@example.org/Plans (MESSAGES)\nS: b NO [NONEXISTENT] ...");
 }

@@ -161,6 +161,8 @@ pub(crate) fn empty_snapshot() -> Snapshot {
         pending_uids: 0,
         pending_uid_usage: Default::default(),
         unadopted: Default::default(),
+        private_seen: Default::default(),
+        sharers: Vec::new(),
         missing_usage: Default::default(),
         shown: None,
         last_own: None,

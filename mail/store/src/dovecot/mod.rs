@@ -30,6 +30,7 @@ mod maildir;
 mod maildirsize;
 mod mbox;
 mod mdbox;
+mod private_index;
 pub mod release;
 mod scripts;
 mod sdbox;
@@ -44,6 +45,7 @@ pub use legacy::{DamagedMessage, Layout, LegacyMailbox, LegacyMessage, LegacySto
 pub use maildirsize::MaildirQuota;
 pub(crate) use mbox::may_be_mail;
 pub use mbox::{MboxCursor, MboxFile, MboxFingerprint, MboxMessage, MboxScan, MboxStore, Zone, read_mbox};
+pub use private_index::read_private_seen;
 pub use scripts::{LegacyScripts, ScriptPaths, legacy_scripts};
 
 use crate::format::maildir::lists::read_subscriptions;

@@ -22,6 +22,7 @@ use super::old_notes::OldNotes;
 use super::resolve::Resolver;
 use super::{AccountLocation, Homes};
 use crate::accounts::error::AccountError;
+use crate::accounts::share_index::ShareIndex;
 use crate::volume::monitor::VolumeMonitor;
 
 pub const REFRESH: Duration = Duration::from_secs(3);
@@ -30,6 +31,7 @@ pub struct AccountDirectory {
     pub fs: Arc<dyn Fs>,
     /// Change it with [`Self::commit`].
     pub catalog: Catalog,
+    pub(crate) shares: ShareIndex,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
     /// Whether `backup.to` is set. Otherwise no account waits for a restore.
@@ -48,6 +50,7 @@ impl AccountDirectory {
         let root = &config.mail.root;
         let directory = Self {
             catalog: Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?,
+            shares: ShareIndex::open(Arc::clone(&fs), root)?,
             alternative: config.mail.alternative_volume().cloned(),
             has_backups: config.backup.to.is_some(),
             homes: Homes::new(root.clone(), config.mail.account_dir.clone()),

@@ -39,7 +39,7 @@ use crate::accounts::maildrop::{MaildropClaimant, MaildropGuard};
 use crate::accounts::registry::usage::SessionGuard;
 use crate::cluster::router::{AccountRoute, OWNER_WAIT, Proxied, RoutingError};
 use crate::deliverer::{Deliverer, RecipientBatch, RecipientDelivery};
-use crate::frontend::shared_mailbox::{ActingUser, SharedSessionLinks};
+use crate::frontend::shared_mailbox::{ActingUser, SharedSessionLinks, groups_of};
 use crate::services::Services;
 use crate::telemetry::metrics::ByResult;
 use crate::time;
@@ -319,7 +319,7 @@ impl Backend {
     ) -> ControlFlow<BackendOutcome, BackendFuture> {
         let answer = match settled {
             BackendStep::Answer(BackendReply::Account(Ok(response))) => {
-                let snapshot = self.with_virtual(response.snapshot);
+                let snapshot = self.for_session(response.snapshot);
                 BackendReply::Account(Ok(AccountResponse { snapshot, ..response }))
             }
             BackendStep::Answer(answer) => answer,
@@ -508,7 +508,7 @@ impl Backend {
             return AuthReply::Failed(LoginFailed::Unavailable("the account was closed".into()));
         };
         self.joined = Some(SessionAccount::new(account, user.clone()));
-        AuthReply::LoggedIn(LoggedIn { user, snapshot: self.with_virtual(snapshot), final_data: None })
+        AuthReply::LoggedIn(LoggedIn { user, snapshot: self.for_session(snapshot), final_data: None })
     }
 
     fn request(&mut self, ticket: Ticket, request: Request) -> BackendFuture {
@@ -531,6 +531,17 @@ impl Backend {
             };
             (ticket, BackendStep::Answer(BackendReply::Account(response)))
         })
+    }
+
+    /// Adds what only the user's own IMAP sessions see: virtual mailboxes, and who shares with the user.
+    pub(crate) fn for_session(&self, snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
+        let mut snapshot = self.with_virtual(snapshot);
+        let joined = self.joined.as_ref().filter(|_| self.is_owner_on_imap());
+        let sharers = joined.map(|joined| joined.account.sharers()).unwrap_or_default();
+        if !sharers.is_empty() {
+            Arc::make_mut(&mut snapshot).sharers = sharers;
+        }
+        snapshot
     }
 
     fn is_owner_on_imap(&self) -> bool {
@@ -721,7 +732,7 @@ impl Services {
         record: &UserRecord,
         login: &Login,
     ) -> Result<(Arc<Account>, String), LoginFailed> {
-        if !matches!(login, Login::Visitor(_)) {
+        let Login::Visitor(visitor) = login else {
             let (account, user) = self.open_here(record).await?;
             if matches!(login, Login::Resumed { export } if SessionExport::read(export.clone()).is_ok_and(|export| export.needs_virtual_mailboxes()))
             {
@@ -729,10 +740,12 @@ impl Services {
                 let _ = account.refresh_virtual(|_| Some(false)).await;
             }
             return Ok((account, user));
-        }
+        };
         let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         account.refresh_users().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         account.ensure_open().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        // Boxed, because every session has a place for this future.
+        Box::pin(self.adopt_private_seen(&account, &visitor.user)).await;
         Ok((account, record.user.as_str().to_owned()))
     }
 
@@ -743,6 +756,7 @@ impl Services {
             return Err(LoginFailed::TooManySessions);
         }
         let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        *account.shares.groups.lock() = groups_of(record);
         Ok((account, user.to_owned()))
     }
 }

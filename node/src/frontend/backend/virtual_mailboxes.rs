@@ -29,7 +29,7 @@ impl Backend {
             .filter(|account| !account.virtuals.all.is_empty() && self.is_owner_on_imap())
     }
 
-    pub(crate) fn with_virtual(&self, mut snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
+    pub(super) fn with_virtual(&self, mut snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
         let Some(account) = self.virtual_account() else { return snapshot };
         // A change can overtake a reply. The session would then discard the reply's snapshot, and the views with it.
         if let Some(latest) = account.snapshot().filter(|latest| latest.lsn > snapshot.lsn) {

@@ -66,6 +66,7 @@ impl Services {
     pub(crate) fn into_shared(mut self) -> Arc<Self> {
         Arc::new_cyclic(|this| {
             self.lifecycle.services = this.clone();
+            self.filter.services = this.clone();
             self
         })
     }
@@ -190,7 +191,9 @@ async fn maintain_files(services: &Services, locking: &Locking) {
         let maintained = on_volume(&services.threads, move || {
             if !is_alone {
                 directory.refresh()?;
+                directory.shares.store.refresh()?;
             }
+            directory.shares.store.compact()?;
             directory.catalog.compact()
         });
         if let Err(error) = maintained.await {

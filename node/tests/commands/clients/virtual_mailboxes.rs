@@ -208,3 +208,27 @@ fn a_message_that_no_longer_matches_leaves_at_an_expunge_and_stays_in_its_mailbo
     assert!(client.request("EXPUNGE").contains("* 1 EXPUNGE"));
     assert!(client.request("STATUS INBOX (MESSAGES)").contains("MESSAGES 1"));
 }
+
+#[test]
+fn clients_learn_where_a_message_is_stored() {
+    let mut node = Node::start();
+    node.restart_adding(FLAGGED);
+    let mut client = session(&node);
+    client.request("CREATE \"Old B&APw-ro\"");
+    for (mailbox, subject) in [("INBOX", 1), ("INBOX", 2), ("\"Old B&APw-ro\"", 3)] {
+        append(&mut client, mailbox, subject);
+        client.request("SELECT Flagged");
+    }
+
+    let fetched = client.request("FETCH 2:3 (X-MAILBOX X-REAL-UID)");
+    assert!(fetched.contains("* 2 FETCH (X-MAILBOX INBOX X-REAL-UID 2)"), "{fetched}");
+    assert!(fetched.contains("* 3 FETCH (X-MAILBOX \"Old B&APw-ro\" X-REAL-UID 1)"), "{fetched}");
+    for (keys, found) in [
+        ("X-MAILBOX Old*", " 3"),
+        ("X-REAL-UID 1", " 1 3"),
+        ("X-MAILBOX inbox X-REAL-UID 2:*", " 2"),
+        ("X-MAILBOX None", ""),
+    ] {
+        assert!(client.request(&format!("SEARCH {keys}")).contains(&format!("* SEARCH{found}\r")), "{keys}");
+    }
+}

@@ -2,6 +2,7 @@
 
 mod doveadm;
 mod fixture;
+mod office;
 
 use testkit::databases::DatabaseProcess;
 use testkit::socket::Endpoint;

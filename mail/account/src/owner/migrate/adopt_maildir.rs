@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use model::{MailboxId, MailboxName, Op, Stamp, Uid, UidValidity};
 use nfs_compat::ErrorKind;
+use store::dovecot::LegacyAcl;
 use store::format::FoundMailbox;
 
 use crate::api::Refused;
@@ -81,7 +82,11 @@ impl Owner {
         // After a journal loss the legacy ACL is ignored: rights may have been granted or revoked since it
         // was written.
         if self.is_adopting(id) && !self.recovery.lost_state {
-            let access = format.legacy_acl(&found.name).map_err(|error| refused_by_disk(&error))?;
+            let mut access = format.legacy_acl(&found.name).map_err(|error| refused_by_disk(&error))?;
+            // In a public namespace, Dovecot applies the ACL of the top level to a mailbox that has none.
+            if self.setup.limits.is_public && access == LegacyAcl::default() {
+                access = format.legacy_acl(&MailboxName::inbox()).map_err(|error| refused_by_disk(&error))?;
+            }
             self.adopt_access(now, id, &access);
             self.record_guid(now, id, legacy.guid)?;
         }

@@ -16,7 +16,7 @@ use store::format::maildir::named_wire_size;
 use store::format::{Examined, FoundMailbox};
 
 use crate::api::replication::SyncRequest;
-use crate::api::{Change, Maintenance, Request, Scan};
+use crate::api::{Change, Maintenance, Request, Scan, SeenChange};
 use crate::owner::setup::AdoptionTiming;
 use crate::owner::{Now, Owner};
 use crate::reader::parallel;
@@ -94,9 +94,12 @@ impl<'a> NeededMail<'a> {
             Change::Copy { to, .. } | Change::Move { to, .. } => Self::Named(Some(to)),
             Change::Grant { mailbox, .. } => Self::Named(Some(mailbox)),
             Change::Annotate { mailbox, .. } => Self::Named(mailbox.as_ref()),
-            Change::EditFlags(edit) => Self::In(edit.mailbox.mailbox),
+            Change::EditFlags(edit) | Change::PrivateSeen { change: SeenChange::Edit(edit), .. } => {
+                Self::In(edit.mailbox.mailbox)
+            }
             Change::Expunge { mailbox, .. } => Self::In(mailbox.mailbox),
             Change::Create { .. }
+            | Change::PrivateSeen { change: SeenChange::Adopt { .. }, .. }
             | Change::Subscribe { .. }
             | Change::EditScript(_)
             | Change::RecordSieveHistory(_) => Self::Nothing,

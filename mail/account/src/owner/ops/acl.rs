@@ -6,7 +6,7 @@
 //! - If two sites set one identifier's rights concurrently, the result grants no more than each of them did
 //!   (conflict table row 33; `model::state`).
 //! - An entry follows its user, and not the name ([`crate::snapshot::user_history`]).
-//! - This module does not authorize the caller. The session has already done so (`session::imap::access`).
+//! - This module does not authorize the caller. [`crate::access`] has already done so.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +67,8 @@ impl Owner {
 
     /// Copies the parent's ACL to a new mailbox, so that sharing a folder also shares its future subfolders.
     pub(crate) fn inherit_access(&mut self, stamp: Stamp, mailbox: MailboxId, name: &MailboxName) {
-        let mut parents = std::iter::successors(name.parent(), MailboxName::parent);
+        let top = self.setup.limits.is_public.then(MailboxName::inbox);
+        let mut parents = std::iter::successors(name.parent(), MailboxName::parent).chain(top);
         // A `\NonExistent` parent has no ACL.
         let parent = parents.find_map(|parent| {
             self.image.view_builder.named(&self.image.state, &parent).filter(|named| named.exists)

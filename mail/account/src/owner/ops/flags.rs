@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use model::rights::Right;
-use model::{EntryId, Flag, Op};
+use model::{EntryId, Flag, Op, SystemFlag};
 
 use crate::api::now::Now;
 use crate::api::{EditFlags, FlagEdit, Refused, Reply};
@@ -18,13 +18,24 @@ use crate::snapshot::MessageView;
 type FlagDiff = (Vec<Flag>, Vec<Flag>);
 
 impl Owner {
-    pub(crate) fn edit_flags(&mut self, now: Now, edit: &EditFlags) -> Result<Reply, Refused> {
-        let messages = self.messages(edit.mailbox, &edit.uids)?;
+    /// With a `reader`, `\Seen` stands for that user's private flag.
+    pub(crate) fn edit_flags(
+        &mut self,
+        now: Now,
+        edit: &EditFlags,
+        reader: Option<&str>,
+    ) -> Result<Reply, Refused> {
+        let mailbox = edit.mailbox.mailbox;
+        let mut messages = self.messages(edit.mailbox, &edit.uids)?;
+        if let Some(reader) = reader {
+            self.show_private_seen(mailbox, reader, &mut messages)?;
+        }
         if edit.edit != FlagEdit::Remove {
             self.check_keywords(&edit.flags)?;
         }
 
         let mut modified = Vec::new();
+        let mut toggled = Vec::new();
         let mut changes: BTreeMap<FlagDiff, Vec<EntryId>> = BTreeMap::new();
         for message in &messages {
             // RFC 7162 §3.1.3: "the server MUST NOT perform the operation" on such a message.
@@ -33,7 +44,10 @@ impl Owner {
                 continue;
             }
 
-            let change = flag_diff(message, edit.edit, &edit.flags);
+            let mut change = flag_diff(message, edit.edit, &edit.flags);
+            if reader.is_some() && take_seen(&mut change) {
+                toggled.push(message.uid);
+            }
             if change.0.is_empty() && change.1.is_empty() {
                 continue;
             }
@@ -46,6 +60,10 @@ impl Owner {
             for ((set, clear), entries) in changes {
                 self.issue_flags(stamp, &entries, &set, &clear);
             }
+        }
+
+        if let Some(reader) = reader {
+            self.toggle_seen(now, mailbox, reader, toggled)?;
         }
 
         modified.sort();
@@ -77,6 +95,15 @@ impl Owner {
         }
         Ok(())
     }
+}
+
+/// Removes `\Seen` from a change. Returns whether it was there.
+fn take_seen((set, clear): &mut FlagDiff) -> bool {
+    let before = set.len() + clear.len();
+    for flags in [&mut *set, &mut *clear] {
+        flags.retain(|flag| *flag != Flag::System(SystemFlag::Seen));
+    }
+    set.len() + clear.len() < before
 }
 
 /// Computes the flags that an edit sets and clears on a message.

@@ -11,6 +11,7 @@ use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::snapshot::metadata::{Metadata, MetadataKey};
+use crate::snapshot::seen_counters::SeenKey;
 
 impl Owner {
     /// Applies all the changes, or none.
@@ -51,11 +52,13 @@ impl Owner {
 }
 
 impl Owner {
-    /// Removes a deleted mailbox's user metadata, so that it no longer counts towards the account's limit.
+    /// Removes a deleted mailbox's user metadata, so that it no longer counts towards the account's limit, and its
+    /// private `\Seen` flags.
     pub(crate) fn remove_metadata(&mut self, stamp: Stamp, mailbox: MailboxId) {
         let known = self.image.state.mailbox(mailbox);
         let keys = known.into_iter().flat_map(|known| known.metadata()).map(|(key, _)| key.to_owned());
-        let keys: Vec<_> = keys.filter(|key| MetadataKey::new(key).is_ok()).collect();
+        let keys: Vec<_> =
+            keys.filter(|key| MetadataKey::new(key).is_ok() || SeenKey::parse(key).is_some()).collect();
         for key in keys {
             self.issue(stamp, Op::Metadata { mailbox: Some(mailbox), key, value: None });
         }

@@ -13,6 +13,7 @@ pub(crate) mod mailboxes;
 pub(crate) mod mass_removal;
 pub mod metadata;
 mod other_users;
+mod private_seen;
 pub mod retained_messages;
 pub mod retention;
 pub mod scripts;

@@ -8,6 +8,7 @@ pub(crate) mod kept_notes;
 pub mod paging;
 pub(crate) mod pending;
 pub(crate) mod pending_uid;
+mod private_seen;
 pub(crate) mod removal_notes;
 pub(crate) mod view_builder;
 pub(crate) mod writeback_queue;
@@ -82,10 +83,19 @@ impl AccountImage {
         let encoded = options().serialize(&record.op)?;
         let taken = modseq_map::withdrawn_uids(self, &record.op);
         let unseen = self.unseen_targets(&record.op);
+        let seen_before = self.seen_value_before(&record.op);
+        let renumbered = self.renumberings(&record.op);
         match self.state.apply(record, digest(record.dot, record.stamp, &encoded)) {
             Applied::Known => Ok(false),
             Applied::Gap => Err(ImageError::Gap { dot: record.dot }),
-            Applied::Done(effects) => {
+            Applied::Done(mut effects) => {
+                self.view_builder.pending.renumbered.extend(renumbered);
+                if let Some((mailbox, key, before)) = seen_before {
+                    self.mark_seen_changes(mailbox, &key, &before, record.modseq);
+                    // The mailbox itself is unchanged, so its directory needs no attention.
+                    effects.mailboxes.clear();
+                }
+
                 // Operations from configuration have stamp 0 and a separate modseq (R-ID2). The next change
                 // must follow both (I6).
                 self.state.clock_mut().observe(Stamp::from_u64(record.modseq.0));
@@ -267,6 +277,7 @@ impl AccountImage {
         let live: Vec<_> =
             self.state.mailboxes().filter(|(_, mailbox)| mailbox.is_live()).map(|(id, _)| id).collect();
         let removed_before = self.removed_total();
+        let seen_before = self.seen_values();
         let without_body = &mut self.view_builder.pending.without_body;
         let mut new = |entry: EntryId, header: &EntryHeader| {
             without_body.insert(entry);
@@ -298,6 +309,7 @@ impl AccountImage {
         self.view_builder.forget_vanished(modseq);
         self.state.clock_mut().observe(Stamp::from_u64(modseq.0));
         self.view_builder.apply(&self.state, &effects, modseq, true, &mut self.writeback);
+        self.mark_merged_seen(&seen_before, modseq);
         self.view_builder.invalidate_all();
         self.writeback.subscriptions |= effects.account;
         Ok(())

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use model::op::QualifiedUid;
 use model::state::Effects;
 use model::{AccountState, EntryId, MailboxId, Uid, UidValidity};
 
@@ -26,6 +27,8 @@ pub(crate) struct PendingMessages {
     /// seen, or another message has it, because a site that lost its state can assign a UID twice (I3). The
     /// message that arrived first stays visible.
     pub(crate) late: Vec<LateUid>,
+    /// Messages that got another UID, until the owner takes the list.
+    pub(crate) renumbered: Vec<Renumbering>,
     /// Entries that were removed here, alone or with their mailbox, and were revived by a concurrent move or
     /// rename at a peer site. Their bodies may be gone.
     pub(crate) returned: Vec<EntryId>,
@@ -53,6 +56,14 @@ pub(crate) struct LateUid {
     pub(crate) entry: EntryId,
     pub(crate) mailbox: MailboxId,
     pub(crate) uid: Uid,
+}
+
+/// The replacement of a message's UID.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Renumbering {
+    pub(crate) mailbox: MailboxId,
+    pub(crate) old: QualifiedUid,
+    pub(crate) new: QualifiedUid,
 }
 
 impl PendingMessages {

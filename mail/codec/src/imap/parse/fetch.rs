@@ -51,7 +51,8 @@ pub(super) fn items(cursor: &mut Cursor<'_>) -> Parsed<Vec<FetchItem>> {
 }
 
 fn item(cursor: &mut Cursor<'_>) -> Parsed<FetchItem> {
-    let name = cursor.take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'.').to_ascii_uppercase();
+    let name =
+        cursor.take_while(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)).to_ascii_uppercase();
     let peek = name.ends_with(b".PEEK");
     let sectioned = cursor.peek() == Some(b'[');
 
@@ -87,6 +88,8 @@ fn item(cursor: &mut Cursor<'_>) -> Parsed<FetchItem> {
         b"SAVEDATE" => FetchItem::SaveDate,
         b"THREADID" => FetchItem::ThreadId,
         b"UID" => FetchItem::Uid,
+        b"X-MAILBOX" => FetchItem::Mailbox,
+        b"X-REAL-UID" => FetchItem::RealUid,
         _ => return syntax("Unknown FETCH item"),
     };
     Ok(item)

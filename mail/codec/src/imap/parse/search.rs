@@ -334,6 +334,8 @@ fn with_argument(name: &str, cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
         "THREADID" => SearchKey::ThreadId(object_id(cursor)?),
         "TO" => SearchKey::To(text(cursor)?),
         "UID" => SearchKey::Uid(set(cursor)?),
+        "X-MAILBOX" => SearchKey::Mailbox(text(cursor)?),
+        "X-REAL-UID" => SearchKey::RealUid(set(cursor)?),
         "UNKEYWORD" => SearchKey::Unkeyword(keyword(cursor)?),
         "YOUNGER" => SearchKey::Younger(interval(cursor)?),
         _ => return syntax(format!("Unknown search key {}", shortened(name))),

@@ -4,57 +4,44 @@
 //! a guest's rights (see `guest`). The client's own session forwards the command and relays the responses.
 //!
 //! Invariants:
-//! - Only the shared-mailbox session for the selected mailbox stays open. Any other ends with its command.
+//! - Only the shared-mailbox session for the selected mailbox stays open. Any other ends with its command,
+//!   except after STATUS (see `status`).
 //! - If that session breaks during a command that may have changed data, the outcome is unknown and the
 //!   client is disconnected (L-CM2).
-//! - Mailboxes shared with a user are added to that user's subscriptions, which determine the accounts that
-//!   LIST queries.
+//! - LIST queries only the public accounts, those that share with the user, and those in the user's subscriptions.
 
 pub(super) mod copy;
 pub(super) mod guest;
 pub(super) mod relay;
+pub(super) mod status;
 pub(super) mod watch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use account::access::PublicNamespace;
+pub(super) use account::access::SharedAccount;
 use bytes::{Bytes, BytesMut};
 use codec::imap::command::{AppendCommand, BadCommand, PartPosition, Select, StatusItem};
 use codec::imap::command_encode::{encode_command, encode_next_message};
 use codec::imap::{AppendDecision, Body, Code, Command, FetchItem, Frame, Tag, WireMailbox};
 use model::MailboxName;
-use model::name::SEPARATOR;
 
 use super::append::AppendTotals;
 use super::list::PendingList;
 use super::search::modseq_in;
 use super::updates::UpdateMode;
-use super::{CloseReason, CommandState, Imap, StartResult, Step, TaggedReply, dispatch, no, ok};
+use super::{CloseReason, CommandState, Imap, Modes, StartResult, Step, TaggedReply, dispatch, no, ok};
 use crate::{BackendRequest, SharedRequest, SharedSession, SharedSessionError};
 use relay::{ResponseRelay, Tagged};
 
 /// Total time that a LIST waits for other accounts.
 const LIST_WAIT: Duration = Duration::from_secs(5);
 /// Maximum accounts that one LIST queries. Mailboxes of the rest are listed from the subscriptions.
+const LIST_HOSTS_MAX: usize = 1000;
+/// Maximum accounts that one search covers, or that NOTIFY watches.
 pub(super) const HOSTS_MAX: usize = 100;
-
-/// Settings for the namespace of shared mailboxes.
-#[derive(Clone, Debug)]
-pub struct Sharing {
-    /// The parent of all other users' mailboxes, such as `shared`.
-    pub prefix: MailboxName,
-    /// Accounts that every user's LIST queries.
-    pub public: Vec<String>,
-}
-
-/// An account that is accessed through a shared-mailbox session.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct SharedAccount {
-    pub(super) user: Arc<str>,
-    /// The prefix of the account's mailboxes. `None` for a guest's own account, whose names have no prefix.
-    pub(super) root: Option<MailboxName>,
-}
 
 /// A mailbox that is selected in another account.
 pub(super) struct SharedSelection {
@@ -81,6 +68,7 @@ pub(super) enum ForwardKind {
     /// May modify data, so an interruption leaves its outcome unknown.
     Change,
     Poll,
+    Status(Box<status::ForwardedStatus>),
     /// Selects the named mailbox if it succeeds.
     Select(String),
     Deselect,
@@ -198,27 +186,18 @@ impl Imap {
     pub(super) fn host_of(&self, name: &MailboxName) -> Option<SharedAccount> {
         let sharing = self.options.sharing.as_ref()?;
         let user = self.user.as_ref()?;
-        if user.guest.as_ref().is_some_and(|guest| guest.contains(name)) {
-            return None;
-        }
-        if !name.is_below(&sharing.prefix) && user.guest.is_none() {
-            return None;
-        }
-
-        let mut levels = std::iter::successors(Some(name.clone()), MailboxName::parent);
-        let root = levels.find(|level| level.parent().as_ref() == Some(&sharing.prefix));
-        match (root, &user.guest) {
-            // An existing personal mailbox with the name of the prefix takes precedence.
-            (Some(_), None) if user.snapshot.by_name(&sharing.prefix).is_some() => None,
-            (Some(root), _) => Some(SharedAccount { user: root.leaf().into(), root: Some(root) }),
-            (None, Some(guest)) => Some(SharedAccount { user: guest.user().into(), root: None }),
-            (None, None) => None,
+        match &user.guest {
+            None => sharing.account_for(&user.snapshot, name),
+            Some(guest) if guest.contains(name) => None,
+            Some(guest) => sharing
+                .account_of(name)
+                .or_else(|| Some(SharedAccount { user: guest.user().into(), root: None })),
         }
     }
 
     /// Whether the name is reserved as the prefix of shared mailboxes.
     pub(super) fn is_shared_prefix(&self, name: &MailboxName) -> bool {
-        let prefix = self.options.sharing.as_ref().map(|sharing| &sharing.prefix);
+        let prefix = self.options.sharing.as_ref().and_then(|sharing| sharing.prefix.as_ref());
         prefix == Some(name) && self.user.as_ref().is_some_and(|user| user.guest.is_none())
     }
 
@@ -266,7 +245,13 @@ impl Imap {
         {
             user.condstore = true;
         }
-        Ok(Step::Running(self.forward_as(tag, host, body, kind)))
+
+        let has_selection = self.shared_selection().is_some_and(|selection| selection.host == host);
+        Ok(Step::Running(if matches!(body, Body::Status { .. }) && !has_selection {
+            self.forward_status(tag, host, body)
+        } else {
+            self.forward_as(tag, host, body, kind)
+        }))
     }
 
     pub(super) fn forward_as(
@@ -277,6 +262,16 @@ impl Imap {
         kind: ForwardKind,
     ) -> CommandState {
         self.open_shared(&host);
+        self.send_command(tag, host, body, kind)
+    }
+
+    fn send_command(
+        &mut self,
+        tag: &Tag,
+        host: SharedAccount,
+        body: Body,
+        kind: ForwardKind,
+    ) -> CommandState {
         let mut command = BytesMut::new();
         encode_command(&Command { tag: tag.clone(), body }, &mut command);
         self.send_shared(&host, command.freeze());
@@ -319,11 +314,12 @@ impl Imap {
 
     /// Opens a shared-mailbox session in the account, unless one is open.
     pub(super) fn open_shared(&mut self, host: &SharedAccount) {
+        self.end_spare();
         let Some(user) = &self.user else { return };
         if user.shared_selection.as_ref().is_some_and(|selection| selection.host == *host) {
             return;
         }
-        self.out.request(BackendRequest::Shared(SharedRequest::Visit(host.begin_for(user))));
+        self.out.request(BackendRequest::Shared(SharedRequest::Visit(user.begin_at(host, Modes::default()))));
     }
 
     pub(super) fn send_shared(&mut self, host: &SharedAccount, octets: Bytes) {
@@ -413,8 +409,16 @@ impl Imap {
     }
 
     fn forward_done(&mut self, tag: &Tag, forwarded: ForwardedCommand, tagged: &Tagged) {
-        let ForwardedCommand { host, kind, .. } = forwarded;
+        let ForwardedCommand { host, mut kind, .. } = forwarded;
+        if !tagged.is_ok() && self.retry_status(tag, &mut kind) {
+            return;
+        }
+
         let selected = match kind {
+            ForwardKind::Status(status) if tagged.is_ok() => {
+                self.keep_spare(*status);
+                return self.relay_tagged(tagged);
+            }
             ForwardKind::MultiSearch(multi) => return self.host_searched(tag, &host, multi, tagged.is_ok()),
             ForwardKind::List { rest, listing, until } => {
                 self.release_shared(&host);
@@ -427,6 +431,7 @@ impl Imap {
             ForwardKind::Deselect
             | ForwardKind::Change
             | ForwardKind::Poll
+            | ForwardKind::Status(_)
             | ForwardKind::Idle
             | ForwardKind::Append(_) => self.user.as_mut().and_then(|user| user.shared_selection.take()),
         };
@@ -435,6 +440,11 @@ impl Imap {
             user.shared_selection = selected;
         }
         self.release_shared(&host);
+        self.relay_tagged(tagged);
+    }
+
+    /// Completes a forwarded command.
+    fn relay_tagged(&mut self, tagged: &Tagged) {
         self.running = None;
         if self.interrupted.is_some() {
             return;
@@ -460,10 +470,13 @@ impl Imap {
     }
 
     fn forward_failed(&mut self, tag: &Tag, forwarded: ForwardedCommand, why: &SharedSessionError) {
-        let ForwardedCommand { host, kind, relayed, .. } = forwarded;
+        let ForwardedCommand { host, mut kind, relayed, .. } = forwarded;
         if !relayed.is_between_responses() {
             self.out.discard();
             return self.end(CloseReason::Failed("shared-mailbox session ended mid-response".into()));
+        }
+        if self.retry_status(tag, &mut kind) {
+            return;
         }
         if self.shared_selection().is_some_and(|selection| selection.host == host) {
             let text = "The selected mailbox is out of reach, please connect again";
@@ -486,6 +499,7 @@ impl Imap {
             ForwardKind::Change
             | ForwardKind::Append(_)
             | ForwardKind::Poll
+            | ForwardKind::Status(_)
             | ForwardKind::Select(_)
             | ForwardKind::Deselect
             | ForwardKind::Idle => {
@@ -636,7 +650,7 @@ impl Imap {
         }
     }
 
-    /// The other accounts that LIST shows: those in the user's subscriptions, and the public ones.
+    /// The other accounts that LIST shows: those that share with the user or are in the subscriptions, and the public ones.
     pub(super) fn hosts(&self) -> Vec<SharedAccount> {
         let Some(sharing) = &self.options.sharing else { return Vec::new() };
         let Some(user) = &self.user else { return Vec::new() };
@@ -644,12 +658,14 @@ impl Imap {
             return Vec::new();
         }
 
-        let told = user.snapshot.subscriptions.iter().filter_map(|name| self.host_of(name));
-        let public = sharing.public.iter().filter(|host| **host != user.name);
-        let public = public.filter_map(|host| {
-            self.host_of(&MailboxName::new(&format!("{}{SEPARATOR}{host}", sharing.prefix)).ok()?)
-        });
-        let all: BTreeSet<SharedAccount> = told.chain(public).collect();
+        let sharers = user.snapshot.sharers.iter().map(|sharer| &**sharer);
+        let others =
+            sharers.chain(sharing.public.iter().map(String::as_str)).filter(|host| **host != user.name);
+        let public = sharing.namespaces.iter().map(|PublicNamespace { prefix, .. }| prefix.clone());
+        let roots: Vec<MailboxName> = others.filter_map(|host| sharing.root_of(host)).chain(public).collect();
+
+        let names = user.snapshot.subscriptions.iter().chain(&roots);
+        let all: BTreeSet<SharedAccount> = names.filter_map(|name| self.host_of(name)).collect();
         all.into_iter().collect()
     }
 
@@ -659,12 +675,15 @@ impl Imap {
         mut hosts: Vec<SharedAccount>,
         listing: Box<PendingList>,
     ) {
+        // Accounts are queried from the end. Those that the subscriptions could stand in for come last.
         if hosts.len() > HOSTS_MAX
-            && let Some(sharing) = &self.options.sharing
+            && let Some(user) = &self.user
         {
-            // Query public accounts first, because they add nothing to the subscriptions.
-            hosts.sort_by_key(|host| !sharing.public.iter().any(|public| *public == *host.user));
-            self.list_known(&hosts.split_off(HOSTS_MAX), &listing);
+            let subscribed: BTreeSet<_> =
+                user.snapshot.subscriptions.iter().filter_map(|name| self.host_of(name)).collect();
+            hosts.sort_by_key(|host| !subscribed.contains(host));
+            let excess: Vec<_> = hosts.drain(..hosts.len().saturating_sub(LIST_HOSTS_MAX)).collect();
+            self.list_known(&excess, &listing);
         }
         self.list_next(tag, hosts, listing, self.now + LIST_WAIT);
     }
@@ -718,23 +737,19 @@ impl Imap {
     }
 }
 
-impl SharedAccount {
-    fn begin_for(&self, user: &super::User) -> SharedSession {
+impl super::User {
+    /// Starts a shared-mailbox session for this user, with `more` modes than the user's own.
+    fn begin_at(&self, host: &SharedAccount, more: Modes) -> SharedSession {
         let subscribed =
-            user.snapshot.subscriptions.iter().filter(|name| self.contains(name)).cloned().collect();
+            self.snapshot.subscriptions.iter().filter(|name| host.contains(name)).cloned().collect();
         SharedSession::Begin {
-            user: Arc::clone(&self.user),
-            root: self.root.clone(),
-            condstore: user.condstore,
-            qresync: user.qresync,
-            modes: user.modes,
+            user: Arc::clone(&host.user),
+            root: host.root.clone(),
+            condstore: self.condstore,
+            qresync: self.qresync,
+            modes: Modes(self.modes.0 | more.0),
             subscribed,
         }
-    }
-
-    /// Whether the name is below this account's prefix.
-    pub(super) fn contains(&self, name: &MailboxName) -> bool {
-        self.root.as_ref().is_some_and(|root| name.is_below(root))
     }
 }
 

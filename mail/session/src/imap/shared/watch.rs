@@ -19,11 +19,14 @@ use model::MailboxName;
 use super::{ForwardKind, HOSTS_MAX, SharedAccount};
 use crate::imap::boundary::Boundary;
 use crate::imap::filter::NameFilter;
-use crate::imap::{Imap, StartResult, Step};
+use crate::imap::{CommandState, Imap, Modes, StartResult, Step};
 use crate::{BackendReply, BackendRequest, SharedRequest, SharedSession, SharedSessionError, Ticket};
 
 /// Delay before a watcher that has ended is replaced.
 const RETRY: Duration = Duration::from_secs(2);
+/// How long NOTIFY waits for the first STATUS responses. Later ones follow its OK.
+const START_WAIT: Duration = Duration::from_secs(5);
+const TAG: &[u8] = b"watch";
 
 #[derive(Default)]
 pub(in crate::imap) struct Watchers {
@@ -38,6 +41,8 @@ struct Watcher {
     /// The pending read. There is none until `received` has been relayed.
     ticket: Option<Ticket>,
     received: BytesMut,
+    /// True once its first STATUS responses have been relayed.
+    has_started: bool,
 }
 
 impl Imap {
@@ -47,6 +52,31 @@ impl Imap {
 
     pub(in crate::imap) fn watcher_retry_at(&self) -> Option<Instant> {
         self.user.as_ref()?.notify.as_ref()?.watchers.retry_at
+    }
+
+    /// The state in which NOTIFY waits, if other accounts have yet to send their STATUS responses (RFC 5465 §3.1).
+    pub(in crate::imap) fn await_watchers(&mut self) -> Option<CommandState> {
+        self.push_events();
+        self.has_starting_watchers().then(|| CommandState::StartingWatchers(self.now + START_WAIT))
+    }
+
+    fn has_starting_watchers(&mut self) -> bool {
+        self.watchers().is_some_and(|watchers| watchers.open.values().any(|watcher| !watcher.has_started))
+    }
+
+    pub(in crate::imap) fn starting_watchers_step(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        until: Instant,
+    ) -> bool {
+        self.push_events();
+        if self.has_starting_watchers() && self.now < until {
+            self.suspend(tag, name, CommandState::StartingWatchers(until));
+            return false;
+        }
+        self.notify_started(&tag);
+        true
     }
 
     pub(in crate::imap) fn end_notify(&mut self) {
@@ -105,16 +135,14 @@ impl Imap {
 
         let mut command = BytesMut::new();
         encode_command(
-            &Command {
-                tag: Tag::new(b"watch")?,
-                body: Body::Notify(Some(NotifySet { status: true, groups })),
-            },
+            &Command { tag: Tag::new(TAG)?, body: Body::Notify(Some(NotifySet { status: true, groups })) },
             &mut command,
         );
 
         for host in hosts.into_iter().take(HOSTS_MAX.saturating_sub(notify.watchers.open.len())) {
-            self.out
-                .request(BackendRequest::Shared(SharedRequest::Watch(host.begin_for(self.user.as_ref()?))));
+            self.out.request(BackendRequest::Shared(SharedRequest::Watch(
+                self.user.as_ref()?.begin_at(&host, Modes::default()),
+            )));
             self.out.request(BackendRequest::Shared(SharedRequest::Watch(SharedSession::Send {
                 user: Arc::clone(&host.user),
                 octets: command.clone().freeze(),
@@ -158,7 +186,10 @@ impl Imap {
         for (host, watcher) in notify.watchers.open.iter_mut().filter(|(_, watcher)| watcher.ticket.is_none())
         {
             while let Some(mut response) = next_response(&mut watcher.received) {
-                if of_selected.strip_suffix(b")\r\n").is_some_and(|start| response.starts_with(start)) {
+                if response.starts_with(TAG) {
+                    watcher.has_started = true;
+                } else if of_selected.strip_suffix(b")\r\n").is_some_and(|start| response.starts_with(start))
+                {
                     notify.polls_shared = true;
                 } else if ["* STATUS ", "* LIST ", "* METADATA "]
                     .iter()

@@ -425,6 +425,8 @@ impl World {
             pending_uids: 0,
             pending_uid_usage: Default::default(),
             unadopted: Default::default(),
+            private_seen: Default::default(),
+            sharers: Vec::new(),
             missing_usage: Default::default(),
             shown: None,
             last_own: None,
@@ -612,6 +614,7 @@ impl World {
             }
             Change::Annotate { mailbox, changes } => self.annotate(mailbox, changes),
             Change::Grant { mailbox, grants } => self.grant(mailbox, grants),
+            Change::PrivateSeen { .. } => panic!("the guests of this world share \\Seen"),
             Change::EditScript(_) | Change::RecordSieveHistory(_) => Ok(Reply::Done),
         }
     }

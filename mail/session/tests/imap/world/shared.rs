@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use account::access::Sharing;
 use bytes::Bytes;
 use model::MailboxName;
 use model::rights::AclPrincipal;
-use session::imap::{Imap, Sharing};
+use session::imap::Imap;
 use session::{
     BackendReply, GuestLogin, Input, LoggedIn, Session, SharedSession, SharedSessionError, Ticket,
 };
@@ -28,7 +29,7 @@ pub(crate) struct OtherAccounts {
 }
 
 pub(super) fn sharing() -> Option<Arc<Sharing>> {
-    Some(Arc::new(Sharing { prefix: MailboxName::new("shared").unwrap(), public: Vec::new() }))
+    Some(Arc::new(Sharing { prefix: MailboxName::new("shared").ok(), ..Sharing::default() }))
 }
 
 impl World {

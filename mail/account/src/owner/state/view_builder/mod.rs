@@ -509,6 +509,25 @@ impl ViewBuilder {
         }
     }
 
+    /// Gives the visible ones of these messages a new modseq.
+    pub(crate) fn raise_modseqs(
+        &mut self,
+        mailbox: MailboxId,
+        uid_validity: UidValidity,
+        uids: &[Uid],
+        modseq: ModSeq,
+    ) {
+        if self.drafts.get(&mailbox).is_none_or(|draft| draft.view.uid_validity != uid_validity) {
+            return;
+        }
+        for uid in uids {
+            if let Some(old) = self.message(mailbox, *uid) {
+                self.remove(mailbox, *uid, &old, modseq, false);
+                self.insert(mailbox, MessageView { modseq: modseq.max(old.modseq), ..old }, modseq);
+            }
+        }
+    }
+
     /// Records the UID as vanished, unless the message is visible under it. Clients of a peer site may have
     /// seen that UID.
     pub(crate) fn mark_vanished(&mut self, (entry, mailbox, uid): EntryUid, modseq: ModSeq) {
@@ -700,7 +719,8 @@ impl Draft {
         let recent = Arc::clone(&self.view.recent);
         let messages = MessageList::default();
         let vanished = self.view.vanished.clone();
-        let mut view = MailboxView { keywords, recent, messages, vanished, ..*self.view };
+        let mut view =
+            MailboxView { keywords, recent, messages, vanished, reader: None, origins: None, ..*self.view };
 
         let mut unused = Vec::new();
         for (uid, edit) in &self.edits {

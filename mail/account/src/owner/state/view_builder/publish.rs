@@ -11,17 +11,20 @@ use model::{AccountState, EntryId, Epoch, MailboxId, MailboxName, ModSeq, Op};
 use super::{ViewBuilder, uid_next};
 use crate::snapshot::acl::AccessLists;
 use crate::snapshot::metadata::Metadata;
+use crate::snapshot::private_seen::PrivateSeen;
 use crate::snapshot::quota::QuotaAmount;
 use crate::snapshot::scripts::Scripts;
+use crate::snapshot::seen_counters::SeenKey;
 use crate::snapshot::user_history::UserHistory;
 use crate::snapshot::{MailboxEntry, Snapshot, VisibleVersion};
 
 /// User data other than mail.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct AuxiliaryData {
     metadata: Arc<Metadata>,
     scripts: Arc<Scripts>,
     access: Arc<AccessLists>,
+    private_seen: PrivateSeen,
 }
 
 impl ViewBuilder {
@@ -70,7 +73,7 @@ impl ViewBuilder {
         self.unpublished.extend(self.drafts.keys());
     }
 
-    /// Marks the ACLs as changed if a user was renamed or deleted. Returns whether it marked any.
+    /// Marks the ACLs and private flags as changed if a user was renamed or deleted. Returns whether it marked any.
     pub(crate) fn follow(&mut self, state: &AccountState, users: &Arc<dyn UserHistory>) -> bool {
         let version = users.version();
         if version == self.users_version {
@@ -79,7 +82,9 @@ impl ViewBuilder {
 
         self.users = Arc::clone(users);
         self.users_version = version;
-        let shared = state.mailboxes().filter(|(_, mailbox)| mailbox.acl().next().is_some());
+        let shared = state.mailboxes().filter(|(_, mailbox)| {
+            mailbox.acl().next().is_some() || mailbox.metadata().any(|(key, _)| SeenKey::parse(key).is_some())
+        });
         self.stale_notes.extend(shared.map(|(id, _)| Some(id)));
         !self.stale_notes.is_empty()
     }
@@ -91,6 +96,10 @@ impl ViewBuilder {
 
     pub(crate) fn metadata(&mut self, state: &AccountState) -> Arc<Metadata> {
         self.auxiliary_data(state).metadata
+    }
+
+    pub(crate) fn private_seen(&mut self, state: &AccountState) -> PrivateSeen {
+        self.auxiliary_data(state).private_seen
     }
 
     /// Builds the next snapshot, sharing unchanged parts with the previous one. `modseq` is the highest
@@ -105,7 +114,7 @@ impl ViewBuilder {
         #[cfg(test)]
         self.check_published(state);
 
-        let AuxiliaryData { metadata, scripts, access } = self.auxiliary_data(state);
+        let AuxiliaryData { metadata, scripts, access, private_seen } = self.auxiliary_data(state);
         Arc::new(Snapshot {
             account: self.account,
             epoch,
@@ -115,6 +124,8 @@ impl ViewBuilder {
             metadata,
             scripts,
             access,
+            private_seen,
+            sharers: Vec::new(),
             used_bytes: self.used_bytes,
             messages: self.messages,
             quota: Arc::clone(&self.quota),
@@ -189,7 +200,7 @@ impl ViewBuilder {
         let mut stale = std::mem::take(&mut self.stale_notes);
         let notes = self.notes.get_or_insert_with(|| {
             stale.extend(state.mailboxes().map(|(id, _)| Some(id)).chain([None]));
-            AuxiliaryData { metadata: Arc::default(), scripts: Arc::default(), access: Arc::default() }
+            AuxiliaryData::default()
         });
         for of in stale {
             notes.update(state, &*self.users, of);
@@ -203,7 +214,10 @@ impl AuxiliaryData {
     fn update(&mut self, state: &AccountState, users: &dyn UserHistory, of: Option<MailboxId>) {
         Arc::make_mut(&mut self.metadata).update(state, of);
         match of {
-            Some(mailbox) => Arc::make_mut(&mut self.access).update(state, users, mailbox),
+            Some(mailbox) => {
+                Arc::make_mut(&mut self.access).update(state, users, mailbox);
+                self.private_seen.update(state, users, mailbox);
+            }
             None => self.scripts = Arc::new(Scripts::of(state)),
         }
     }

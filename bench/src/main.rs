@@ -30,6 +30,7 @@ mod servers;
 mod storage;
 mod stores;
 mod subject;
+mod team;
 mod text_search;
 mod tls;
 mod trace;
@@ -125,6 +126,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
         println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
         println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
+        println!("{:<18} {}", team::NAME, team::ABOUT);
         println!("{:<18} {}", account_catalog::NAME, account_catalog::ABOUT);
         println!("{:<18} {}", backup::NAME, backup::ABOUT);
         println!("{:<18} {}", life_cycle::NAME, life_cycle::ABOUT);
@@ -173,6 +175,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     if only == storage::NAME {
         return storage::measure(Stores::open(&arguments.data)?.path());
+    }
+    if only == team::NAME || only == team::HTML_ONLY {
+        return team::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages);
     }
     if only == text_search::NAME {
         return text_search::measure(Stores::open(&arguments.data)?.path(), arguments.messages);

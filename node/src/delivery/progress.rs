@@ -15,6 +15,8 @@ use crate::time;
 
 /// How long a completed step stays recorded in case of a retry. MTAs retry for five days (RFC 5321 §4.5.4.1).
 const DONE_S: i64 = 7 * 86_400;
+/// The time within which an MTA that has missed the reply tries again.
+const FIRST_RETRY_S: i64 = 3600;
 
 /// Derives the history keys for the steps of one delivery.
 #[derive(Clone)]
@@ -113,6 +115,11 @@ impl HistoryClaims {
 
 pub(super) fn done(step: SieveHistoryKey) -> SieveHistoryEntry {
     SieveHistoryEntry { key: step, until_s: time::unix_s() + DONE_S }
+}
+
+/// Like [`done`], for a step that every message can have. It must not push other entries out of the history.
+pub(super) fn done_recently(step: SieveHistoryKey) -> SieveHistoryEntry {
+    SieveHistoryEntry { key: step, until_s: time::unix_s() + FIRST_RETRY_S }
 }
 
 pub(super) fn forgotten(key: SieveHistoryKey) -> SieveHistoryEntry {

@@ -12,7 +12,7 @@ use session::SharedSessionError;
 use session::imap::Modes;
 use sieve::Store;
 
-use super::progress::done;
+use super::progress::done_recently;
 use super::run_scripts::unavailable;
 use super::{DeliveryContext, Filter};
 use crate::frontend::shared_call::SharedCall;
@@ -65,7 +65,7 @@ impl Filter {
             return Err(permanent.map_or_else(|| unavailable(&reply), |(_, why)| refusal(why)));
         }
 
-        self.record_history_best_effort(arrival, vec![done(arrival.steps.stored(store))]).await;
+        self.record_history_best_effort(arrival, vec![done_recently(arrival.steps.stored(store))]).await;
         Ok(())
     }
 

@@ -112,7 +112,7 @@ fn private_status(place: &Path, count: u64) -> Result<()> {
     println!("| STATUS of {count} messages | CPU, µs | Ratio |\n|---|--:|--:|");
     for (what, cost) in [
         ("Own mailbox", own),
-        ("Private flags, within 30 seconds of the reader's last", repeated),
+        ("Private flags, within 30 seconds of the reader's first", repeated),
         ("Private flags, the first after a pause", first),
     ] {
         println!("| {what} | {cost:.0} | {:.1} |", cost / own);

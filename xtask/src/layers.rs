@@ -10,7 +10,7 @@ const LAYERS: [(&str, &str); 2] = [
         "main lib cli process edge server admin context frontend deliverer rebalance services delivery \
          accounts cluster volume sandbox integrations budgets pool telemetry time seeded_bugs",
     ),
-    ("mail/account/src/", "lib inspect owner virtual_mailbox handle reader api snapshot"),
+    ("mail/account/src/", "lib inspect access owner virtual_mailbox handle reader api snapshot"),
 ];
 
 pub(crate) fn check(file: &str, text: &str) -> Vec<String> {

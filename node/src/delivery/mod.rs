@@ -48,7 +48,6 @@ use crate::accounts::Account;
 use crate::accounts::sieve_lock::EvaluationGuard;
 use crate::integrations::dicts::Dicts;
 use crate::integrations::programs::Programs;
-use crate::services::Services;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use edit_header::EditedCopies;
@@ -60,6 +59,7 @@ use progress::{HistoryClaims, StepKeys, done, forgotten};
 use submission::{Submission, SubmissionError};
 
 pub use report::DeliveryReport;
+pub(crate) use shared_mailbox::OtherAccounts;
 
 /// Time limit for all redirects of one message. A node that forwarded the delivery waits five minutes.
 const REDIRECTS_TIMEOUT: Duration = Duration::from_secs(240);
@@ -88,8 +88,7 @@ pub struct Filter {
     /// Header fields that scripts may not edit.
     protected: Arc<[String]>,
     sharing: Arc<Sharing>,
-    /// Reaches the accounts of shared mailboxes.
-    pub(crate) services: Weak<Services>,
+    pub(crate) other_accounts: Option<Weak<dyn OtherAccounts>>,
     /// Whether mail for an account that is over quota is deferred instead of rejected.
     full_tempfail: bool,
     spool: Arc<Spool>,
@@ -201,7 +200,7 @@ impl Filter {
     ) -> Result<Self> {
         Ok(Self {
             sharing,
-            services: Weak::new(),
+            other_accounts: None,
             hooks: None,
             full_tempfail: config.quota.full_tempfail,
             spool,
@@ -524,7 +523,7 @@ impl Filter {
 
         let own = arrival.account.snapshot();
         match own.and_then(|own| self.sharing.account_for(&own, &store.mailbox)) {
-            Some(host) => self.store_shared(arrival, store, &host, &delivery).await?,
+            Some(host) => self.store_shared(arrival, store, &host, delivery).await?,
             None => drop(arrival.account.change(Change::Append(delivery)).await?),
         }
         arrival.report.stored(&store.mailbox);

@@ -6,8 +6,8 @@ use model::rights::Right;
 use model::{Flag, SystemFlag, Uid};
 
 use super::{Guest, SeenFlag};
-use crate::api::{EditFlags, FlagEdit, MailboxRef, NewMessage, SeenChange};
-use crate::{Change, Reply, Request, Snapshot};
+use crate::api::{Change, EditFlags, FlagEdit, MailboxRef, NewMessage, Reply, Request, SeenChange};
+use crate::snapshot::Snapshot;
 
 const SEEN: Flag = Flag::System(SystemFlag::Seen);
 

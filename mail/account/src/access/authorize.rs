@@ -5,8 +5,8 @@ use model::{Flag, MailboxName};
 
 use super::{Guest, Purpose, SeenFlag};
 use crate::api::metadata::Annotation;
-use crate::api::{Append, EditFlags, FlagEdit, NewMessage, SeenChange};
-use crate::{Change, Request, Snapshot};
+use crate::api::{Append, Change, EditFlags, FlagEdit, NewMessage, Request, SeenChange};
+use crate::snapshot::Snapshot;
 
 /// Maximum mailboxes that one user can add to another's subscriptions.
 const ANNOUNCED_MAX: usize = 200;

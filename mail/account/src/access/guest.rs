@@ -13,8 +13,7 @@ use model::rights::{AccessList, AclPrincipal, Right, Rights};
 use model::{MailboxId, MailboxName, Uid};
 
 use super::{InboxName, SeenFlag, SharedAccount, Sharing};
-use crate::snapshot::MailboxEntry;
-use crate::{MailboxView, Snapshot};
+use crate::snapshot::{MailboxEntry, MailboxView, Snapshot};
 
 /// Why a guest accesses the account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use model::MailboxName;
 use model::name::SEPARATOR;
 use model::rights::Rights;
 
-use crate::Snapshot;
+use crate::snapshot::Snapshot;
 
 /// The site's settings for shared and public mailboxes.
 #[derive(Clone, Debug, Default)]

@@ -12,6 +12,7 @@ pub(crate) mod columns;
 pub mod legacy_metadata;
 mod mailboxes;
 pub mod metadata;
+pub(crate) mod origins;
 pub mod private_seen;
 pub mod quota;
 pub mod scripts;
@@ -34,10 +35,10 @@ use serde::{Deserialize, Serialize};
 use crate::snapshot::acl::AccessLists;
 use crate::snapshot::chunks::{MessageList, is_unseen};
 use crate::snapshot::metadata::Metadata;
+use crate::snapshot::origins::Origins;
 use crate::snapshot::private_seen::{PrivateSeen, SeenMarks};
 use crate::snapshot::quota::{QuotaAmount, QuotaLimits};
 use crate::snapshot::scripts::Scripts;
-use crate::virtual_mailbox::Origins;
 
 pub use crate::snapshot::columns::{BaseName, BodyChecksum};
 pub use mailboxes::{MailboxChange, Mailboxes};
@@ -294,7 +295,7 @@ impl MailboxView {
     /// The stored mailbox that has a message, and its UID there.
     pub fn origin(&self, uid: Uid) -> Option<(MailboxId, Uid)> {
         match &self.origins {
-            Some(origins) => origins.of(uid).map(|(source, uid)| (source.mailbox, uid)),
+            Some(origins) => origins.of(uid).map(|(source, uid)| (source.id, uid)),
             None => Some((self.id, uid)),
         }
     }

@@ -7,7 +7,6 @@
 //! - A UID is durable before a client sees it, and is never given to another message.
 //! - Each change has a higher mod-sequence than any that the mailbox has shown, also after a reload.
 
-mod origins;
 mod refresh;
 mod requests;
 mod uid_map;
@@ -23,8 +22,8 @@ use crate::api::MailboxRef;
 use crate::api::now::Now;
 use crate::reader::query::Query;
 use crate::reader::{ReadError, Reader};
+use crate::snapshot::origins::{OriginMailbox, OriginRow, Origins};
 use crate::snapshot::{MailboxEntry, MailboxKind, MailboxView, Snapshot};
-pub(crate) use origins::Origins;
 use refresh::LoadedMailbox;
 pub use uid_map::discard_map;
 
@@ -106,7 +105,8 @@ impl VirtualMailbox {
 
     /// The real mailbox and UID of a message.
     pub fn origin(&self, uid: Uid) -> Option<(MailboxRef, Uid)> {
-        self.origins.of(uid)
+        let (OriginMailbox { id, uid_validity }, uid) = self.origins.of(uid)?;
+        Some((MailboxRef { mailbox: id, uid_validity: Some(uid_validity) }, uid))
     }
 
     /// A stored mailbox of the same name takes precedence, so that no mail is hidden.
@@ -158,7 +158,13 @@ impl VirtualMailbox {
         let mut loaded = known.map_or_else(|| LoadedMailbox::load(self, context), Ok)?;
         loaded.refresh(&self.definition, context)?;
 
-        self.origins.update(&loaded.map);
+        let sources = loaded.map.head.sources.iter();
+        let sources =
+            sources.map(|source| OriginMailbox { id: source.id, uid_validity: source.uid_validity });
+        let rows = loaded.map.rows.iter();
+        let rows = rows.map(|row| OriginRow { uid: row.uid, source: row.source, source_uid: row.source_uid });
+        self.origins.update(loaded.view.uid_validity, sources.collect(), rows);
+
         *self.published.write() = Some(Arc::clone(&loaded.view));
         *slot = Some(loaded);
         Ok(())

@@ -64,9 +64,9 @@ pub(crate) enum AccountAdminError {
 
 impl Services {
     pub(crate) fn into_shared(mut self) -> Arc<Self> {
-        Arc::new_cyclic(|this| {
+        Arc::new_cyclic(|this: &Weak<Self>| {
             self.lifecycle.services = this.clone();
-            self.filter.services = this.clone();
+            self.filter.other_accounts = Some(this.clone());
             self
         })
     }

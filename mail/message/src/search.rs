@@ -1,7 +1,7 @@
 //! Case-insensitive substring search in headers and bodies (RFC 3501 §6.4.4).
 //!
 //! The needle and the text are both folded with [`collation`](crate::collation), and each run of white space
-//! counts as one space. In headers, encoded words are decoded. Of text parts, the [text](crate::text) that a
+//! counts as one space. In headers, encoded words are decoded. Of text parts, the [text] that a
 //! reader sees is searched. The bodies of other parts are not.
 //!
 //! A match may span chunks and lines within one field or part. Memory use does not grow with the size of the

@@ -173,6 +173,13 @@ impl PeerSite {
         self.streams.lock().get(&account.id()).is_some_and(|stream| stream.is_refused())
     }
 
+    /// Ends the delay after a refusal. The peer has shown that it has the account open, and may be waiting for it.
+    pub(crate) fn retry_if_refused(&self, account: &Arc<dyn Replica>) {
+        if let Some(stream) = self.streams.lock().get(&account.id()).filter(|stream| stream.is_refused()) {
+            stream.retry();
+        }
+    }
+
     /// Waits until the peer is known to be down.
     async fn wait_until_down(&self) {
         while !self.was_called.load(Ordering::Relaxed) || *self.up.borrow() {

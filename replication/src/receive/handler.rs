@@ -55,6 +55,8 @@ impl ReplicationHandler {
     ) -> Result<(), Receipt> {
         let PeerCall { receiver, replicator, peer } = self.call_from(from).map_err(refusal)?;
         let account = receiver.admit(&peer, opening).await?;
+        peer.retry_if_refused(&account);
+
         let offered = crate::wire::decode_version(&opening.seen).ok();
         let stream = InboundStream { receiver, replicator, account, from: peer, offered };
 

@@ -17,7 +17,7 @@ pub(crate) struct ReplicationStream {
     pub(crate) account: Arc<dyn Replica>,
     /// Signalled when the account has changed.
     pub(crate) changed: Notify,
-    /// Signalled when an operator requests an immediate retry.
+    /// Signalled to end the delay before a retry.
     pub(crate) retry_now: Notify,
     state: Mutex<State>,
 }

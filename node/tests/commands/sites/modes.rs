@@ -291,6 +291,30 @@ fn an_account_that_one_site_cannot_open_holds_up_no_other() {
     assert_eq!(is_told(&a), 1);
 }
 
+/// The seventh retry comes after 63 s, and the eighth a minute later.
+#[test]
+#[ignore = "soak: waits for the longest delay between retries"]
+fn a_parked_account_is_sent_as_soon_as_the_peer_opens_it() {
+    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    a.wait_for_peers(true);
+    assert!(a.deliver_to(GRACE, "one").starts_with("250 "));
+    eventually("site b has the domain's directory", || (b.inbox_count(GRACE) == 1).then_some(()));
+    let home = b.path("mail/example.org/ada");
+    std::fs::write(&home, "no directory").unwrap();
+    assert!(a.deliver("stuck").starts_with("250 "));
+
+    let lag = || a.peer_status()["lag_seconds"].as_f64().unwrap_or_default();
+    for seconds in [35.0, 70.0] {
+        eventually("the lag grows", || (lag() > seconds).then_some(()));
+    }
+
+    std::fs::remove_file(home).unwrap();
+    eventually("site b has the message", || {
+        assert!(lag() < 100.0, "site a waits for its next retry");
+        (b.count() == 1).then_some(())
+    });
+}
+
 #[test]
 fn a_wiped_site_is_refilled_from_its_peer_without_losing_mail() {
     let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);

@@ -207,3 +207,31 @@ fn a_public_namespace_is_one_at_both_sites_and_is_no_user() {
     assert!(a.deliver_to(OFFICE, "direct").starts_with("550"));
     assert!(Session::try_login(&Endpoint::Unix(a.path("run/imap")), OFFICE, "secret").is_err());
 }
+
+#[test]
+fn a_public_namespace_is_restored_with_its_mail_and_rights() {
+    let mut node = Node::start();
+    add_users(&node);
+    node.write("run/backup/.keep", "");
+    node.take_ownership("run/backup");
+    node.restart_adding(&format!("[backup]\nto = \"run/backup\"\n{PUBLIC}rights = \"lr\""));
+
+    node.roost(&["acl", "set", OFFICE, "INBOX", "group=staff", "create", "post"]).ok();
+    login(&node, ADA).request("CREATE Public/News");
+    file_into(&node, ADA, "\"Public/News\"");
+    assert!(node.deliver_to(ADA, "one").starts_with("250"));
+    node.roost(&["acl", "set", OFFICE, "News", "-user=alan@example.org", "lookup", "read"]).ok();
+
+    node.roost(&["backup", "create", "-A"]).ok();
+    node.stop();
+    for lost in ["mail", "state"] {
+        std::fs::remove_dir_all(node.path(lost)).unwrap();
+    }
+    node.start_again();
+    node.roost(&["restore", "-A"]).ok();
+
+    let mut ada = login(&node, ADA);
+    assert!(listed(&mut ada).iter().any(|name| name == "Public/News"));
+    assert_eq!(count(&mut ada, "Public/News"), 1);
+    assert!(login(&node, ALAN).try_request("EXAMINE Public/News").is_err());
+}

@@ -9,17 +9,19 @@ use std::time::Duration;
 use account::api::fencing::Volume;
 use anyhow::{Context, Result};
 use config::Config;
-use locking::{Locking, Role, SitePeers};
+use locking::{Locking, NodeStatus, Role, SitePeers};
 use nfs_compat::Fs;
 use rpc::tls::NodeTls;
 
 use super::same_tree::{TreeCheck, TreeVerdict};
-use crate::volume::claim::{self, Claim, HeldClaim};
+use crate::volume::claim::{self, Claim, HeldClaim, TreeRefused};
 use crate::volume::{self, Superblock, startup_check};
 
 /// Delay between attempts to write the superblock to an unwritable volume.
 const SUPERBLOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
 const COMPARE_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long a node with the wrong tree goes on voting for the sake of the nodes that outvoted it.
+const HANDOVER_MAX: Duration = Duration::from_secs(20);
 
 pub(super) struct JoiningNode<'a> {
     pub(super) config: &'a Config,
@@ -55,6 +57,9 @@ impl JoiningNode<'_> {
                 Ok((locking, claim))
             }
             Err(error) => {
+                if matches!(error.downcast_ref(), Some(TreeRefused::OtherTree { .. })) {
+                    let _ = tokio::time::timeout(HANDOVER_MAX, others_have_majority(&locking)).await;
+                }
                 locking.shutdown().await;
                 Err(error)
             }
@@ -91,9 +96,7 @@ impl JoiningNode<'_> {
     async fn confirm_tree(&self, locking: &Locking) -> Result<()> {
         let mut is_told = false;
         loop {
-            let voters =
-                locking.nodes().into_iter().filter(|node| matches!(node.role, Role::Leader | Role::Voter));
-            let voters = voters.map(|node| (node.id.0, node.address)).collect();
+            let voters = voters(locking).into_iter().map(|node| (node.id.0, node.address)).collect();
             if self.tree.compare(self.config, self.tls, voters).await? == TreeVerdict::Confirmed {
                 return Ok(());
             }
@@ -127,6 +130,23 @@ impl JoiningNode<'_> {
         }
         startup_check::remember_served(fs, config, claim.tree_id())?;
         Ok(claim)
+    }
+}
+
+fn voters(locking: &Locking) -> Vec<NodeStatus> {
+    locking.nodes().into_iter().filter(|node| matches!(node.role, Role::Leader | Role::Voter)).collect()
+}
+
+/// Waits until the site can do without this node. A new node compares trees before it has joined, and only a majority
+/// can admit it. If this node left at once, neither could start.
+async fn others_have_majority(locking: &Locking) {
+    loop {
+        let voters = voters(locking);
+        let sessions = voters.iter().filter_map(|node| node.session);
+        if sessions.filter(|session| *session != locking.session()).count() * 2 > voters.len() {
+            return;
+        }
+        tokio::time::sleep(COMPARE_RETRY_DELAY).await;
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use model::name::SEPARATOR;
 use model::rights::{AccessList, AclPrincipal, Right, Rights};
-use model::{MailboxId, MailboxName, Uid};
+use model::{MailboxId, MailboxName};
 
 use super::{InboxName, SeenFlag, SharedAccount, Sharing};
 use crate::snapshot::{MailboxEntry, MailboxView, Snapshot};
@@ -139,8 +139,10 @@ impl Guest {
     }
 
     /// The INBOX of a public namespace only holds the ACL of the top level, unless another server put mail there.
+    /// UIDNEXT does not tell, because a restore raises it.
     fn is_bare_prefix(&self, local: &MailboxName, view: &MailboxView) -> bool {
-        self.public_rights.is_some() && local.is_inbox() && view.uid_next == Uid::FIRST
+        let had_mail = !view.is_empty() || view.vanished.chunks.iter().any(|chunk| !chunk.is_empty());
+        self.public_rights.is_some() && local.is_inbox() && !had_mail
     }
 
     fn own_view(&self, whole: &Snapshot, view: &Arc<MailboxView>) -> Arc<MailboxView> {

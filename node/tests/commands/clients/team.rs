@@ -222,6 +222,7 @@ fn a_public_namespace_is_restored_with_its_mail_and_rights() {
     assert!(node.deliver_to(ADA, "one").starts_with("250"));
     node.roost(&["acl", "set", OFFICE, "News", "-user=alan@example.org", "lookup", "read"]).ok();
 
+    let before = listed(&mut login(&node, ADA));
     node.roost(&["backup", "create", "-A"]).ok();
     node.stop();
     for lost in ["mail", "state"] {
@@ -231,7 +232,7 @@ fn a_public_namespace_is_restored_with_its_mail_and_rights() {
     node.roost(&["restore", "-A"]).ok();
 
     let mut ada = login(&node, ADA);
-    assert!(listed(&mut ada).iter().any(|name| name == "Public/News"));
+    assert_eq!(listed(&mut ada), before);
     assert_eq!(count(&mut ada, "Public/News"), 1);
     assert!(login(&node, ALAN).try_request("EXAMINE Public/News").is_err());
 }

@@ -11,6 +11,7 @@ use memchr::memmem::Finder;
 
 use crate::collation::{Accents, fold, folded};
 use crate::header::{self, Field};
+use crate::html::WordFilter;
 use crate::source::Source;
 use crate::{Content, Limits, MimePart, addresses, text, words};
 
@@ -24,6 +25,7 @@ pub struct Needle {
     accents: Accents,
     /// If false, the white space in a text cannot change the result.
     has_space: bool,
+    filter: Option<WordFilter>,
 }
 
 impl Needle {
@@ -31,7 +33,12 @@ impl Needle {
         let mut folded = Vec::new();
         fold(text, &mut folded, |letter| accents.searched(letter));
         collapse_spaces(&mut folded);
-        Self { finder: Finder::new(&folded).into_owned(), accents, has_space: folded.contains(&b' ') }
+        Self {
+            finder: Finder::new(&folded).into_owned(),
+            accents,
+            has_space: folded.contains(&b' '),
+            filter: WordFilter::new(&String::from_utf8_lossy(&folded), accents),
+        }
     }
 
     fn is_empty(&self) -> bool {
@@ -72,6 +79,10 @@ impl Needle {
     }
 
     fn is_in_text(&self, part: &MimePart, source: &mut dyn Source) -> bool {
+        if self.filter.as_ref().is_some_and(|filter| text::is_ruled_out(part, source, filter)) {
+            return false;
+        }
+
         let mut window = Window::new(self);
         text::read(part, source, &mut |_, piece| !window.push(piece));
         window.found
@@ -175,7 +186,7 @@ impl<'n> Window<'n> {
             return true;
         }
 
-        let Needle { finder, accents, has_space } = self.needle;
+        let Needle { finder, accents, has_space, .. } = self.needle;
         fold(piece, &mut self.text, |letter| accents.searched(letter));
         if *has_space {
             collapse_spaces(&mut self.text);

@@ -1,6 +1,7 @@
 //! The text of a part as its reader sees it. SEARCH, the index and PREVIEW all get it from here.
 
 use crate::decode::{CharsetDecoder, TransferDecoder, TransferEncoding, charset};
+use crate::html::WordFilter;
 use crate::source::Source;
 use crate::{MimePart, html};
 
@@ -19,7 +20,7 @@ pub(crate) type TakeText<'a> = dyn FnMut(TextKind, &str) -> bool + 'a;
 /// Decodes a part's transfer encoding, its charset and its HTML, in pieces of bounded size.
 pub(crate) fn read(part: &MimePart, source: &mut dyn Source, take: &mut TakeText<'_>) {
     let mut decoded = DecodedText::new(part, source);
-    if part.mime.content_type.is("text", "html") {
+    if is_html(part) {
         let mut fill = |buffer: &mut Vec<u8>| {
             decoded.next().map(|piece| buffer.extend_from_slice(piece.as_bytes())).is_some()
         };
@@ -27,6 +28,22 @@ pub(crate) fn read(part: &MimePart, source: &mut dyn Source, take: &mut TakeText
     }
 
     while decoded.next().is_some_and(|piece| take(TextKind::Ordinary, piece)) {}
+}
+
+/// Whether the part is HTML whose text cannot have the filter's word.
+pub(crate) fn is_ruled_out(part: &MimePart, source: &mut dyn Source, filter: &WordFilter) -> bool {
+    if !is_html(part) {
+        return false;
+    }
+
+    let mut decoded = DecodedText::new(part, source);
+    let mut scan = filter.scan();
+    while decoded.next().is_some_and(|piece| scan.push(piece)) {}
+    !scan.may_match()
+}
+
+fn is_html(part: &MimePart) -> bool {
+    part.mime.content_type.is("text", "html")
 }
 
 struct DecodedText<'s> {

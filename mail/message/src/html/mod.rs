@@ -7,6 +7,7 @@
 
 mod input;
 mod visible;
+mod word_filter;
 
 use std::cell::Cell;
 
@@ -15,6 +16,7 @@ use html5gum::Tokenizer;
 use crate::text::{TakeText, TextKind};
 use input::{Fill, HtmlInput};
 use visible::VisibleText;
+pub(crate) use word_filter::WordFilter;
 
 pub(crate) fn read(fill: &mut Fill<'_>, take: &mut TakeText<'_>) {
     let is_wanted = Cell::new(true);

@@ -40,8 +40,8 @@ pub use sections::{
 };
 pub use user_path::UserPath;
 pub use value::{
-    ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint,
-    EventKind, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, MissingHome, NodeRole,
-    Plaintext, Pop3Workaround, Purpose, QuotaResource, ReplicationMode, ScoreType, SearchEngine, Separator,
-    Service, SiteRole, Size, TlsVersion, VirtualPurpose,
+    Adoption, ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability,
+    Endpoint, EventKind, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, MissingHome,
+    NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource, ReplicationMode, ScoreType, SearchEngine,
+    Separator, Service, SiteRole, Size, TlsVersion, VirtualPurpose,
 };

@@ -38,6 +38,12 @@ pub struct MailLocation {
     pub layout: Option<MailLayout>,
     /// Alternative storage, from `ALT=`.
     pub alternative: Option<UserPath>,
+    /// The directory of Dovecot's indexes, from `INDEX=`, if they are not beside the mail.
+    pub index: Option<UserPath>,
+    /// The directory of a Maildir's UID lists, keywords and subscriptions, from `CONTROL=`.
+    pub control: Option<UserPath>,
+    /// The file with the mailbox names of `LAYOUT=index`, from `LISTINDEX=`.
+    pub list_index: Option<UserPath>,
 }
 
 /// Directory layout of a store, from `LAYOUT=`.
@@ -83,9 +89,20 @@ impl MailLocation {
             None
         };
 
-        let mut location =
-            Self { mbox_inbox, text: text.to_owned(), driver, root, layout: None, alternative: None };
-        for option in fields {
+        let mut location = Self {
+            mbox_inbox,
+            text: text.to_owned(),
+            driver,
+            root,
+            layout: None,
+            alternative: None,
+            index: None,
+            control: None,
+            list_index: None,
+        };
+        // The meaning of other options depends on the layout.
+        let (layouts, others): (Vec<_>, Vec<_>) = fields.partition(|option| option.starts_with("LAYOUT="));
+        for option in layouts.into_iter().chain(others) {
             location.apply_option(option, scope)?;
         }
         Ok(location)
@@ -106,15 +123,24 @@ impl MailLocation {
             ("LAYOUT", "fs") => self.layout = Some(MailLayout::Fs),
             ("LAYOUT", "index") => self.layout = Some(MailLayout::Index),
             ("ALT", path) if !is_maildir => self.alternative = Some(UserPath::parse(path, scope)?),
-            // A Maildir's UIDs and flags are not in its index.
-            ("INDEX", _) if is_maildir => {}
             ("DIRNAME", "dbox-Mails") | ("MAILBOXDIR", "mailboxes") if !is_maildir => {}
             ("INDEX" | "CONTROL" | "INBOX", path)
                 if UserPath::parse(path, scope).as_ref() == Ok(&self.root) => {}
-            ("INDEX" | "CONTROL" | "LISTINDEX" | "SUBSCRIPTIONS", _) => {
+            // A Maildir's UIDs and flags are not in its index, so it can do without one.
+            ("INDEX", path) if is_maildir => self.index = UserPath::parse(path, scope).ok(),
+            ("INDEX", path) => self.index = Some(UserPath::parse(path, scope)?),
+            ("CONTROL", path) if self.mbox_inbox.is_none() => {
+                self.control = Some(UserPath::parse(path, scope)?)
+            }
+            ("LISTINDEX", path) if self.layout == Some(MailLayout::Index) => {
+                self.list_index = Some(UserPath::parse(path, scope)?)
+            }
+            // With other layouts, it is a cache.
+            ("LISTINDEX", _) => {}
+            ("CONTROL" | "SUBSCRIPTIONS", _) => {
                 return Err(format!(
-                    "{option} is not supported, and ignoring it would lose UIDs, flags or \
-                     subscriptions; copy those files back beside the mail and remove the option"
+                    "{option} is not supported, and ignoring it would lose subscriptions; copy that \
+                     file back beside the mail and remove the option"
                 ));
             }
             (name, _) if IGNORED_OPTIONS.contains(&name) => {}
@@ -153,6 +179,7 @@ mod tests {
             ("~", "/home/ada"),
             ("%h/a/b/", "/home/ada/a/b"),
             ("/var/%d/%1Ln/%n", "/var/example.org/a/Ada"),
+            ("/var/%2.256LNu/%Lu", "/var/45/ada@example.org"),
             ("/var/%L{user}.d", "/var/ada@example.org.d"),
         ] {
             assert_eq!(of(path, "Ada@example.org"), Some(wanted.into()), "{path}");
@@ -174,9 +201,11 @@ mod tests {
             ("~/Maildir", "such as"),
             ("maildir:/var/mail/%d", "%u or %n"),
             ("maildir:~/../all", "below ~/"),
-            ("maildir:/var/%2Hu/%u", "not known"),
+            ("maildir:/var/%2Xu/%u", "not known"),
+            ("maildir:/var/%2.256Nu", "%u or %n"),
             ("mdbox:~/Maildir", "rename"),
-            ("mdbox:~/mdbox:INDEX=/fast/%u", "beside the mail"),
+            ("mdbox:~/mdbox:INDEX=/fast", "%u or %n"),
+            ("mdbox:~/mdbox:SUBSCRIPTIONS=other", "beside the mail"),
             ("maildir:~/Maildir:DIRNAME=x", "roost dsync"),
         ] {
             let output = MailLocation::parse(text, Scope::AllUsers).unwrap_err();

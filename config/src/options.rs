@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use auth::passdb::{DatabaseRules, ExternalDriver, ExternalOptions, LookupPurpose, SecretText};
 use auth::variables::Template;
-use auth::{PassdbOptions, PasswdFileOptions, PenaltyOptions, Scheme, StaticPassdbOptions};
+use auth::{PassdbOptions, PasswdFileOptions, PenaltyOptions, StaticPassdbOptions};
 
 use crate::sections::{Auth, Config, PassdbEntry};
 use crate::value::{Driver, Mechanism, Plaintext};
@@ -78,7 +78,7 @@ impl Auth {
             self.passdb
                 .iter()
                 .filter(|entry| entry.master.unwrap_or(false) == is_master)
-                .filter_map(|entry| Some((passdb(entry, purposes)?, rules(entry))))
+                .filter_map(|entry| Some((passdb(entry, purposes)?, rules(self, entry))))
                 .collect()
         };
 
@@ -96,7 +96,7 @@ impl Auth {
             userdbs: self
                 .userdb
                 .iter()
-                .filter_map(|entry| Some((passdb(entry, &[User])?, rules(entry))))
+                .filter_map(|entry| Some((passdb(entry, &[User])?, rules(self, entry))))
                 .collect(),
             master_separator: self.master_separator.clone(),
             username_format: self.username_format.as_deref().and_then(|format| Template::parse(format).ok()),
@@ -130,13 +130,16 @@ fn mechanisms(list: &[Mechanism]) -> Vec<auth::Mechanism> {
     list.iter().filter_map(|mechanism| auth::Mechanism::from_name(mechanism.name())).collect()
 }
 
-fn rules(entry: &PassdbEntry) -> DatabaseRules {
+fn rules(auth: &Auth, entry: &PassdbEntry) -> DatabaseRules {
     let default: &[Mechanism] = if entry.driver == Driver::Oauth2 { &BEARER } else { &[] };
     DatabaseRules {
         mechanisms: mechanisms(entry.mechanisms.as_deref().unwrap_or(default)),
         deny: entry.deny == Some(true),
         continue_on_failure: entry.continue_on_failure == Some(true),
         unchecked_app_passwords: entry.unchecked_app_passwords == Some(true),
+        check_user: entry.check_user == Some(true),
+        username_filter: entry.username_filter.clone().unwrap_or_default(),
+        local_hosts: auth.local_hosts.clone(),
         username_format: entry.username_format.as_deref().and_then(Template::of_user),
         default_fields: entry.default_fields.clone(),
         override_fields: entry.override_fields.clone(),
@@ -166,13 +169,12 @@ fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<Pas
         Driver::Static if purposes == [LookupPurpose::User] && entry.password.is_none() => {
             Some(PassdbOptions::StaticUserdb { allow_all_users: entry.allow_all_users == Some(true) })
         }
+        Driver::PasswdFile if entry.path_pattern.is_some() => {
+            entry.passwd_files().map(PassdbOptions::PasswdFiles)
+        }
         Driver::PasswdFile => Some(PassdbOptions::PasswdFile(PasswdFileOptions {
             path: entry.path.clone()?,
-            default_scheme: entry
-                .default_scheme
-                .as_deref()
-                .and_then(Scheme::from_name)
-                .unwrap_or(Scheme::Crypt),
+            default_scheme: entry.scheme(),
         })),
         Driver::Static => Some(PassdbOptions::Static(StaticPassdbOptions {
             password: entry.password.clone().or_else(|| entry.deny.map(|_| "unused".to_owned()))?,
@@ -218,6 +220,8 @@ fn settings(entry: &PassdbEntry) -> Vec<(String, SecretText)> {
 mod tests {
     use std::path::Path;
     use std::time::Duration;
+
+    use auth::Scheme;
 
     use super::*;
     use crate::load;

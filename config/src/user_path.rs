@@ -69,7 +69,15 @@ impl UserPath {
     pub(crate) fn parse(text: &str, scope: Scope) -> Result<Self, String> {
         let path = Self::unchecked(text)?;
         let long = "a".repeat(64);
-        let [one, other] = [1, 2].map(|number| path.expand(Path::new(""), &format!("{long}{number}@domain")));
+        let [one, other] = [1, 2].map(|number| {
+            path.template.expand(|variable| {
+                if variable.is_short_hash() {
+                    String::new()
+                } else {
+                    variable.filtered(format!("{long}{number}@domain"))
+                }
+            })
+        });
         let is_apart = match path.text.strip_prefix('~') {
             Some(rest) => {
                 path.text == HOME_PARENT

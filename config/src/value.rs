@@ -412,6 +412,10 @@ choices! {
     }
 }
 choices! {
+    /// When another server's store is taken over.
+    Adoption { Automatic = "automatic", Manual = "manual" }
+}
+choices! {
     /// What the removal of a home means.
     MissingHome { Offline = "offline", Delete = "delete" }
 }

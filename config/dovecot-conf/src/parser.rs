@@ -107,13 +107,17 @@ impl Parser<'_> {
         self.open.push((index, line));
     }
 
-    /// `<FILE` is not read. It stays a reference, with a path that does not depend on the including file.
+    /// `<FILE` is replaced by the file's text. For a key or a certificate, and for a file that cannot be read, it stays
+    /// a reference, with a path that does not depend on the including file.
     fn value(&mut self, key: &str, text: &str, file: &Path) -> String {
         if !self.expands || text.starts_with(['"', '\'']) {
             return unquote(text);
         }
         if let Some(path) = text.strip_prefix('<').filter(|path| *path != ">") {
-            return format!("<{}", file.with_file_name(path.trim()).display());
+            let path = file.with_file_name(path.trim());
+            let is_pem = ["ssl", "crypt", "_file"].iter().any(|word| key.contains(word));
+            let text = if is_pem { None } else { read_text(&path, self.read).ok() };
+            return text.map_or_else(|| format!("<{}", path.display()), |text| text.trim().to_owned());
         }
 
         let own = self.current().get(key).map(str::to_owned);

@@ -12,7 +12,8 @@ const SETTING: &str = "imap_capability";
 const RESPELLING: [(&str, &str); 2] =
     [("UTF8=ACCEPT", "mail_utf8_extensions"), ("IMAP4rev2", "imap4rev2_enable")];
 /// Starts of names that need no translation: other keys decide them, or no client misses them.
-const IGNORED: [&str; 6] = ["IMAP4", "AUTH=", "STARTTLS", "LOGINDISABLED", "LOGIN-REFERRALS", "LITERAL-"];
+const IGNORED: [&str; 7] =
+    ["IMAP4", "SPECIAL-USE", "AUTH=", "STARTTLS", "LOGINDISABLED", "LOGIN-REFERRALS", "LITERAL-"];
 
 impl Importer {
     pub(crate) fn capabilities(&mut self) {

@@ -7,6 +7,7 @@ use std::path::Path;
 use auth::{PassdbOptions, Unavailable};
 use config::Config;
 
+use crate::trial::Trial;
 use crate::{Finding, Impact, Imported, read_file};
 
 struct Database {
@@ -15,31 +16,40 @@ struct Database {
 }
 
 impl Imported {
-    /// Adds a finding for each database that cannot be used. `become_user` is called with `node.run_as`, after the
+    /// Adds a finding for each database that cannot be used, and for what keeps its first users out. `become_user` is called with `node.run_as`, after the
     /// files that only root may read have been read.
     pub fn try_connections(&mut self, become_user: impl FnOnce(&str) -> io::Result<()>) -> io::Result<()> {
         // Invalid settings have their findings already.
         let Ok(config) = config::load(&self.toml, Path::new("/roost.toml")) else { return Ok(()) };
         let databases = open_all(&config);
+        let trial = Trial::open(&config);
         if let Some(user) = &config.node.run_as {
             become_user(user)?;
         }
 
         let runtime = tokio::runtime::Runtime::new()?;
         let _context = runtime.enter();
+        let mut are_usable = true;
         for Database { name, ping } in databases {
-            let Err(Unavailable(cause)) = ping() else { continue };
-            let finding = Finding {
-                impact: Impact::Unsupported,
-                setting: name.replace(char::is_control, " "),
-                text: format!("Roost cannot connect: {cause}").replace(char::is_control, " "),
-            };
-            if !self.findings.contains(&finding) {
-                self.toml.insert_str(0, &format!("# {finding}\n"));
-                self.findings.insert(0, finding);
+            if let Err(Unavailable(cause)) = ping() {
+                are_usable = false;
+                self.add(Finding::new(Impact::Unsupported, &name, format!("Roost cannot connect: {cause}")));
+            }
+        }
+
+        if let Some(trial) = trial.filter(|_| are_usable) {
+            for finding in runtime.block_on(trial.run()) {
+                self.add(finding);
             }
         }
         Ok(())
+    }
+
+    fn add(&mut self, finding: Finding) {
+        if !self.findings.contains(&finding) {
+            self.toml.insert_str(0, &format!("# {finding}\n"));
+            self.findings.insert(0, finding);
+        }
     }
 }
 

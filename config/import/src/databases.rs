@@ -3,9 +3,15 @@
 //! A database with a setting that Roost cannot follow is left out, because it could admit more users than it
 //! did before.
 
+use std::collections::BTreeSet;
+use std::net::{IpAddr, TcpListener};
+
+use auth::passdb::{PasswdFilesOptions, autoexpunge_mailbox};
+use auth::variables::{Template, VariableSource};
 use dovecot_conf::Block;
 use toml::Table;
 
+use crate::homes::{dovecot_file, passwd_text};
 use crate::logins::changes_names;
 use crate::output::{Put as _, table};
 use crate::values::{pairs, words};
@@ -39,6 +45,42 @@ impl Importer {
         }
 
         self.inline_oauth2();
+        self.master_rights();
+    }
+
+    fn passdbs(&self) -> impl Iterator<Item = &Table> {
+        let entries = self.out.at("auth.passdb").and_then(|entries| entries.as_array());
+        entries.into_iter().flatten().filter_map(|entry| entry.as_table())
+    }
+
+    fn master_rights(&mut self) {
+        let acts_as_user = ["acl_user", "master_user"].iter().any(|key| self.conf.get(key).is_some());
+        if self.has_plugin("acl") && !acts_as_user && self.passdbs().any(|entry| entry.contains_key("master"))
+        {
+            self.unsupported(
+                "passdb: master",
+                "a master user now has all of the user's rights, whatever the ACLs say",
+            );
+        }
+    }
+
+    /// Backends often share a query with their proxies. Of the addresses in it, this host's are its own.
+    pub(crate) fn local_hosts(&mut self) {
+        let text_of = |entry: &Table| {
+            let file = dovecot_file(entry);
+            format!("{entry} {} {}", file.get("password_query").unwrap_or_default(), passwd_text(entry))
+        };
+        let texts: Vec<String> =
+            self.passdbs().map(text_of).filter(|text| text.contains("proxy_maybe")).collect();
+
+        let words =
+            texts.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_hexdigit() && !".:".contains(c)));
+        let addresses: BTreeSet<IpAddr> = words.filter_map(|word| word.parse().ok()).collect();
+        for address in addresses.into_iter().filter(|address| !address.is_unspecified()) {
+            if TcpListener::bind((address, 0)).is_ok() {
+                self.out.push("auth.local_hosts", address.to_string());
+            }
+        }
     }
 
     fn database(&mut self, block: &mut Block, has_next: bool) -> Result<Table, String> {
@@ -94,6 +136,10 @@ impl Importer {
             "username_format",
             block.take("auth_username_format").filter(|format| changes_names(format)),
         );
+        entry.put_some(
+            "username_filter",
+            Some(block.take_list("username_filter")).filter(|list| !list.is_empty()),
+        );
         if block.kind == "passdb" {
             passdb_rules(block, has_next, &mut entry)?;
         }
@@ -111,10 +157,20 @@ impl Importer {
                 Some(_) | None => path = Some(word),
             }
         }
-        let path = path
-            .filter(|path| !path.contains('%'))
-            .ok_or("Roost needs one path without variables: join the files into one")?;
-        entry.put("path", self.absolute(&path));
+        let path = self.absolute(&path.ok_or("it names no file")?);
+        if !path.contains('%') {
+            entry.put("path", path);
+            return Ok(());
+        }
+
+        PasswdFilesOptions::new(&path, auth::Scheme::Crypt).ok_or("its path can have only %d and %s")?;
+        // A domain's file has names with or without that domain.
+        let has_domain = Template::parse(&path)
+            .is_ok_and(|path| path.sources().any(|source| *source == VariableSource::User));
+        if block.take("auth_username_format").is_some_and(|format| changes_names(&format)) && !has_domain {
+            return Err("with %s in its path, Roost cannot follow its username_format".to_owned());
+        }
+        entry.put("path_pattern", path);
         Ok(())
     }
 
@@ -172,7 +228,10 @@ impl Importer {
             let (name, is_default) =
                 name.strip_suffix(":default").map_or((&*name, block.name == "static"), |name| (name, true));
             let bare = name.trim_start_matches("userdb_");
-            if FIELDS.split(' ').any(|known| known == bare) || bare.starts_with("quota_rule") {
+            if FIELDS.split(' ').any(|known| known == bare)
+                || bare.starts_with("quota_rule")
+                || autoexpunge_mailbox(bare).is_some()
+            {
                 entry.put(
                     &format!("{}_fields.{bare}", if is_default { "default" } else { "override" }),
                     value,
@@ -192,10 +251,13 @@ fn passdb_rules(block: &mut Block, has_next: bool, entry: &mut Table) -> Result<
     entry.put_some("master", is_master);
     entry.put_some("deny", denies);
     if is_master.is_some() {
-        // Roost always checks that the other user exists.
-        block.settings.retain(|(key, value)| {
-            key != "pass" && (key, value.as_str()) != (&"result_success".to_owned(), "continue")
-        });
+        let continues = block.get("result_success") == Some("continue");
+        if continues {
+            block.remove("result_success");
+        }
+        if block.take_flag("pass") == Some(true) || continues {
+            entry.put("check_user", true);
+        }
     }
 
     match block.take("result_failure").as_deref().unwrap_or("continue") {

@@ -85,14 +85,8 @@ impl Importer {
             let mut row = table([("pattern", map.name.as_str())]);
             row.put_some("table", map.take("sql_table"));
             row.put_some("username_field", map.take("username_field"));
-            row.put_some(
-                "value_field",
-                [map.take_blocks("value_field"), map.take_blocks("dict_map_value_field")]
-                    .concat()
-                    .pop()
-                    .map(|field| field.name),
-            );
-            for mut field in [map.take_blocks("key_field"), map.take_blocks("dict_map_key_field")].concat() {
+            row.put_some("value_field", map.take_blocks("value_field").pop().map(|field| field.name));
+            for mut field in map.take_blocks("key_field") {
                 row.put_some(&format!("fields.{}", field.name), field.take_any(&["value", "pattern"]));
             }
             entry.push("map", row);

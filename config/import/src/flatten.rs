@@ -6,6 +6,7 @@ use crate::Importer;
 
 /// The protocols that can load plugins and that Roost replaces.
 const PROTOCOLS: [&str; 5] = ["imap", "pop3", "sieve", "lmtp", "lda"];
+const AUTOCREATE: &str = "lda_mailbox_autocreate";
 /// Inside a `protocol` block, settings with these prefixes mean the same as outside it.
 const OF_ONE_PROTOCOL: [&str; 12] = [
     "imap",
@@ -40,6 +41,11 @@ impl Importer {
         let mut blocks = self.conf.take_blocks("protocol");
         // Where two protocols disagree, the more common one wins.
         blocks.sort_by_key(|block| PROTOCOLS.iter().position(|name| *name == block.name));
+        let of_lmtp =
+            blocks.iter().find(|block| block.name == "lmtp").and_then(|block| block.get(AUTOCREATE));
+        let creates = of_lmtp.or(self.conf.get(AUTOCREATE));
+        self.lmtp_creates_mailboxes = creates.is_some_and(|value| value.eq_ignore_ascii_case("yes"));
+
         let mut hoisted = Block::default();
         for mut block in blocks {
             let negated = block.name.strip_prefix('!').map(str::to_owned);
@@ -82,7 +88,8 @@ fn normalize(block: &mut Block) {
 
     // In Dovecot 2.3, the keys of an unnamed `dict { }` are the operator's own names.
     if block.kind != "dict" || !block.name.is_empty() {
-        let prefix = format!("{}_", block.kind);
+        // The block has lost the start of its own kind already.
+        let prefix = if block.kind == "map" { "dict_map_".to_owned() } else { format!("{}_", block.kind) };
         let keys = block.settings.iter_mut().map(|(key, _)| key);
         for name in keys.chain(block.blocks.iter_mut().map(|inner| &mut inner.kind)) {
             if let Some(rest) = name.strip_prefix(&prefix) {

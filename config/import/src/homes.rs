@@ -1,7 +1,7 @@
 //! Finds the mail root, the users' homes and the system user who owns them.
 //!
 //! Dovecot has no single setting for any of these. They can also be in static fields, in a passwd-file, in the
-//! text of a query, or only in a database. The last is asked only if nothing else answers.
+//! text of a query, or only in a database.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,6 +14,7 @@ use nix::sys::statfs::{NFS_SUPER_MAGIC, statfs};
 use nix::unistd::{Gid, Group, Uid, User};
 use toml::Table;
 
+use crate::mail::without_user_field;
 use crate::output::{Put as _, render, table};
 use crate::{Importer, read_file};
 
@@ -33,14 +34,23 @@ impl Importer {
     pub(crate) fn homes(&mut self, location: Option<String>) -> Option<MailLocation> {
         let mut global: Row = ["home", "uid", "gid"]
             .into_iter()
-            .filter_map(|name| Some((name.to_owned(), self.conf.take(&format!("mail_{name}"))?)))
+            .filter_map(|name| {
+                Some((name.to_owned(), without_user_field(&self.conf.take(&format!("mail_{name}"))?)?))
+            })
             .collect();
         global.extend(location.clone().map(|text| ("mail".to_owned(), text)));
 
         let mut rows: Vec<Row> = self.userdbs().flat_map(|entry| known_rows(entry)).collect();
         let has = |name: &str| rows.iter().chain([&global]).any(|row| row.contains_key(name));
-        if !has("uid") || !has("home") {
-            rows.extend(self.sample_users().unwrap_or_default());
+        let is_incomplete = !has("uid") || !has("home");
+        let sample = self.sample_users().unwrap_or_default();
+        let users: Vec<&Row> = rows.iter().filter(|row| row.contains_key("user")).chain(&sample).collect();
+        let users = if users.is_empty() { rows.iter().collect() } else { users };
+        // The global location then applies to nobody, and may be a distribution's default.
+        let usual = users.iter().map(|row| row.get("mail")).collect::<Option<Vec<_>>>();
+        let usual = usual.and_then(|all| MailLocation::of_user(all.first()?).ok());
+        if is_incomplete {
+            rows.extend(sample);
         }
 
         let parsed = location.as_ref().and_then(|text| self.check_location(text));
@@ -85,6 +95,12 @@ impl Importer {
         let pattern = pattern.filter(|pattern| {
             !pattern.contains('%') && (pattern.contains("{user}") || pattern.contains("{domain}"))
         });
+        if default.is_some_and(|home| Template::of_user(home).is_none()) {
+            self.unsupported(
+                "mail_home",
+                "it has a variable that Roost does not know, so its users cannot log in",
+            );
+        }
         if let Some(home) = default
             && (is_shared || pattern.is_none() || self.has_bare_names(&rows))
         {
@@ -123,7 +139,7 @@ impl Importer {
 
         self.out.put_some("mail.create_at_location", location.as_ref().map(|_| true));
         self.out.put_some("mail.location", location);
-        parsed.or(own)
+        usual.or(parsed).or(own)
     }
 
     fn put_root(&mut self, root: Option<&Path>) {
@@ -246,10 +262,7 @@ fn known_rows(entry: &Table) -> Vec<Row> {
         let pairs = entry.get(key).and_then(|fields| fields.as_table()).into_iter().flatten();
         pairs.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect()
     };
-    let text = entry
-        .text_at("path")
-        .and_then(|path| dovecot_conf::read_text(path.as_ref(), &read_file).ok())
-        .unwrap_or_default();
+    let text = passwd_text(entry);
 
     let of_line = |line: &str| -> Row {
         let columns = ["user", "", "uid", "gid", "", "home"].into_iter().zip(line.split(':').map(str::trim));
@@ -284,6 +297,21 @@ fn known_rows(entry: &Table) -> Vec<Row> {
         .collect()
 }
 
+/// The lines of a passwd-file, or of the first domains' files.
+pub(crate) fn passwd_text(entry: &Table) -> String {
+    let mut paths: Vec<PathBuf> = entry.text_at("path").map(PathBuf::from).into_iter().collect();
+    let pattern = entry.text_at("path_pattern").and_then(Template::of_user);
+    if let Some(pattern) = pattern {
+        let path = |domain: &str| pattern.expand(|variable| variable.filtered(format!("user@{domain}")));
+        let directory = fixed_part(&path("%"), None);
+        let domains = std::fs::read_dir(directory).into_iter().flatten().flatten().take(SAMPLE_USERS);
+        paths.extend(domains.map(|domain| path(&domain.file_name().to_string_lossy()).into()));
+    }
+
+    let texts = paths.iter().filter_map(|path| dovecot_conf::read_text(path, &read_file).ok());
+    texts.collect::<Vec<_>>().join("\n")
+}
+
 /// Whether a database finds a user by the local part alone.
 fn ignores_domain(entry: &Table) -> bool {
     let file = dovecot_file(entry);
@@ -295,7 +323,7 @@ fn ignores_domain(entry: &Table) -> bool {
     })
 }
 
-fn dovecot_file(entry: &Table) -> dovecot_conf::Block {
+pub(crate) fn dovecot_file(entry: &Table) -> dovecot_conf::Block {
     entry
         .text_at("dovecot_file")
         .and_then(|path| dovecot_conf::read_extension(path.as_ref(), &read_file).ok())

@@ -22,12 +22,14 @@ mod logins;
 mod mail;
 mod output;
 mod quota;
+mod replica;
 mod scripts;
 mod search;
 mod sharing;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod values;
 
 use std::collections::BTreeSet;
@@ -42,6 +44,16 @@ use output::Put as _;
 pub struct Imported {
     pub toml: String,
     pub findings: Vec<Finding>,
+}
+
+/// What the operator adds to Dovecot's configuration.
+#[derive(Clone, Debug, Default)]
+pub struct ImportOptions {
+    pub state_dir: Option<PathBuf>,
+    pub admin_socket: Option<PathBuf>,
+    pub site: Option<String>,
+    pub slot: Option<u8>,
+    pub node: Option<u8>,
 }
 
 /// A setting that has no exact translation.
@@ -72,6 +84,14 @@ impl Impact {
     }
 }
 
+impl Finding {
+    /// A finding is one line, also in a comment.
+    fn new(impact: Impact, setting: &str, text: impl fmt::Display) -> Self {
+        let clean = |text: &str| text.replace(char::is_control, " ");
+        Self { impact, setting: clean(setting), text: clean(&text.to_string()) }
+    }
+}
+
 impl fmt::Display for Finding {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}: {}: {}", self.impact.name(), self.setting, self.text)
@@ -92,27 +112,29 @@ struct Importer {
     protocols: Vec<String>,
     /// Each loaded plugin, with each protocol that loads it.
     plugins: BTreeSet<(String, String)>,
+    /// Whether LMTP creates missing mailboxes. `dovecot-lda` can have another setting.
+    lmtp_creates_mailboxes: bool,
 }
 
-pub fn import(
-    file: &Path,
-    state_dir: Option<&Path>,
-    admin_socket: Option<&Path>,
-) -> Result<Imported, ConfError> {
+pub fn import(file: &Path, options: &ImportOptions) -> Result<Imported, ConfError> {
     let file = std::path::absolute(file)?;
     let conf = dovecot_conf::read_config(&file, &read_file)?;
     let mut importer = Importer { conf, directory: file.with_file_name(""), ..Importer::default() };
-    for (key, path) in [("node.state_dir", state_dir), ("node.admin_socket", admin_socket)] {
-        importer
-            .out
-            .put_some(key, path.map(std::path::absolute).transpose()?.map(|path| path.display().to_string()));
+    for (key, path) in [("node.state_dir", &options.state_dir), ("node.admin_socket", &options.admin_socket)]
+    {
+        let path = path.as_deref().map(std::path::absolute).transpose()?;
+        importer.out.put_some(key, path.map(|path| path.display().to_string()));
     }
+    importer.out.put_some("cluster.site", options.site.as_deref());
+    importer.out.put_some("replication.slot", options.slot);
+    importer.out.put_some("node.id", options.node);
 
     importer.flatten();
     importer.tls();
     importer.listeners();
     importer.logins();
     importer.databases();
+    importer.local_hosts();
     importer.mail();
     importer.capabilities();
     importer.quota();
@@ -136,8 +158,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 
 impl Importer {
     fn report(&mut self, impact: Impact, setting: &str, text: impl fmt::Display) {
-        let clean = |text: &str| text.replace(char::is_control, " ");
-        let finding = Finding { impact, setting: clean(setting), text: clean(&text.to_string()) };
+        let finding = Finding::new(impact, setting, text);
         if !self.findings.contains(&finding) {
             self.findings.push(finding);
         }
@@ -153,6 +174,10 @@ impl Importer {
 
     fn has_plugin(&self, name: &str) -> bool {
         self.plugins.iter().any(|(plugin, _)| plugin == name)
+    }
+
+    fn loads(&self, protocol: &str, plugin: &str) -> bool {
+        self.plugins.contains(&(plugin.to_owned(), protocol.to_owned()))
     }
 
     /// Checks the result as a node would, without connecting to anything.

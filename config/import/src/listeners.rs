@@ -1,6 +1,6 @@
 //! Translates `service` blocks into `[listen]`, and the `ssl` settings into `[tls]`.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _};
+use std::net::{TcpListener, ToSocketAddrs as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -24,6 +24,7 @@ const DEFAULT_PORTS: [(&str, &str, &str); 5] = [
     ("pop3-login", "pop3s", "995"),
     ("managesieve-login", "sieve", "4190"),
 ];
+const PRIVATE_NETWORKS: [&str; 4] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
 /// Services that connect Dovecot's own processes.
 const INTERNAL: &str = "aggregator anvil auth-worker config dict dict-async dict-expire director dns-client dns_client \
     imap-hibernate indexer indexer-worker ipc log old-stats replicator ssl-params submission submission-login";
@@ -143,6 +144,14 @@ impl Importer {
         if port == 0 || (is_tls && self.out.at("tls.starttls").is_some()) {
             return;
         }
+        let has_balancers = self.conf.get("haproxy_trusted_networks").is_some_and(|list| !list.is_empty())
+            || self.conf.blocks.iter().any(|block| block.kind == "haproxy_trusted_networks");
+        if has_header && !has_balancers {
+            return self.note(
+                &label,
+                "it is left out, because without haproxy_trusted_networks it refused all clients",
+            );
+        }
         if is_tls && !["imap", "pop3"].contains(&key) {
             return self
                 .unsupported(&label, format!("{key} has no implicit TLS, so nothing listens on this port"));
@@ -156,13 +165,9 @@ impl Importer {
                 self.unsupported(&label, format!("{host} has no address, so nothing listens there"));
                 continue;
             };
-            for mut address in addresses.filter(|address| has_ipv6 || address.is_ipv4()) {
+            for address in addresses.filter(|address| has_ipv6 || address.is_ipv4()) {
                 if key == "sasl" && !address.ip().is_loopback() {
-                    self.unsupported(
-                        &label,
-                        "Roost checks SMTP passwords only on loopback; an MTA on another host needs a tunnel",
-                    );
-                    address = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
+                    self.sasl_networks(&label);
                 }
 
                 let path = format!("listen.{key}{}", if is_tls { "s" } else { "" });
@@ -203,15 +208,15 @@ impl Importer {
         self.out.push(&format!("listen.{key}"), entry);
     }
 
-    /// A commented peer site for a replicator.
-    pub(crate) fn replica(&mut self) -> String {
-        let Some(replica) = self.conf.take("mail_replica") else { return String::new() };
-        self.note("mail_replica", "nothing is replicated until both servers run Roost and [[replication.site]] is completed; see docs/setup/two-sites.md");
-        let host = replica.split(':').nth(1).and_then(|host| host.rsplit('@').next()).unwrap_or("HOST");
-        format!(
-            "\n# [[replication.site]]\n# name = \"b\"\n# slot = 1\n# peers = [{:?}]\n",
-            format!("{host}:7001")
-        )
+    /// Dovecot answers any host on this port. Roost needs a list, because passwords arrive in plain text.
+    fn sasl_networks(&mut self, label: &str) {
+        for network in PRIVATE_NETWORKS {
+            self.out.push("auth.sasl_networks", network);
+        }
+        self.note(
+            label,
+            "only MTAs with a private address can check passwords here; name yours in auth.sasl_networks",
+        );
     }
 }
 

@@ -8,7 +8,8 @@ use crate::output::{Put as _, table};
 use crate::values::{flag, size, text};
 
 /// Dovecot 2.4's settings for what 2.3 writes as options of `mail_location`.
-const LOCATION_OPTIONS: [(&str, &str); 6] = [
+const LOCATION_OPTIONS: [(&str, &str); 7] = [
+    ("mailbox_list_index_prefix", "LISTINDEX"),
     ("mailbox_list_layout", "LAYOUT"),
     ("mail_index_path", "INDEX"),
     ("mail_index_private_path", "INDEXPVT"),
@@ -30,6 +31,14 @@ impl Importer {
                 && at.mbox_inbox.is_none()
                 && at.layout.is_none_or(|layout| layout == MailLayout::MaildirPlusPlus)
         });
+        if inbox.get("separator").is_none()
+            && location.as_ref().is_some_and(|at| at.layout == Some(MailLayout::Index))
+        {
+            self.unsupported(
+                "separator",
+                "with LAYOUT=index it was \"~\"; clients may treat nested folders as new",
+            );
+        }
         self.out.put_some("mail.format", location.map(|at| at.driver.name()));
 
         if self.out.at("mail.format").is_none() && inbox.get("separator").is_none() {
@@ -81,8 +90,6 @@ impl Importer {
                 setting,
                 "mail is copied from the mbox files, which Roost never shrinks; see docs/migrate/adopting.md",
             );
-        } else if text.contains(":INDEX=/") && location.driver == MailFormat::Maildir {
-            self.note(setting, "the separate INDEX is not read, so clients check their flags once, and a mailbox keeps only its first 26 keywords");
         }
         Some(location)
     }
@@ -133,6 +140,7 @@ impl Importer {
 
     fn protocol_settings(&mut self) {
         self.out.put("quirks.pop3_lock", false);
+        self.out.put("quirks.pop3_sets_seen", self.conf.take_flag("pop3_no_flag_updates") != Some(true));
         // Dovecot has no limit of its own, and leaves it to the MTA.
         self.out.put("limits.message_size", "256M");
         self.copy(&[
@@ -145,6 +153,10 @@ impl Importer {
             ("lda_mailbox_autocreate", "lmtp.create_mailboxes", flag),
             ("lda_mailbox_autosubscribe", "lmtp.subscribe_mailboxes", flag),
         ]);
+
+        if self.out.at("lmtp.create_mailboxes").is_some() && !self.lmtp_creates_mailboxes {
+            self.out.put("lmtp.create_detail_mailboxes", false);
+        }
 
         if let Some(delimiters) = self.conf.remove("recipient_delimiter") {
             self.out.put("mail.recipient_delimiter", delimiters.chars().take(1).collect::<String>());
@@ -180,14 +192,23 @@ impl Importer {
 /// The location in the syntax of Dovecot 2.3.
 pub(crate) fn location(block: &mut Block) -> Option<String> {
     block.take_any(&["mail_location", "location"]).or_else(|| {
-        let driver = block.take("mail_driver")?;
-        let path =
-            block.take("mail_path").unwrap_or_else(|| format!("~/{}", driver.replace("maildir", "Maildir")));
+        let mut take = |key: &str| block.take(key).and_then(|value| without_user_field(&value));
+        let driver = take("mail_driver")?;
+        let path = take("mail_path").unwrap_or_else(|| format!("~/{}", driver.replace("maildir", "Maildir")));
         let options = LOCATION_OPTIONS.iter().filter_map(|(key, option)| {
-            Some(format!(":{option}={}", block.take(key).filter(|value| value != ".")?))
+            Some(format!(":{option}={}", take(key).filter(|value| value != ".")?))
         });
         Some(format!("{driver}:{path}{}", options.collect::<String>()))
     })
+}
+
+/// Replaces `%{userdb:NAME | default(VALUE)}` by the value. Roost applies a user's own fields by itself.
+pub(crate) fn without_user_field(text: &str) -> Option<String> {
+    let Some(expression) = text.strip_prefix("%{userdb:").and_then(|rest| rest.strip_suffix('}')) else {
+        return Some(text.to_owned());
+    };
+    let value = expression.split_once('|')?.1.trim().strip_prefix("default(")?.strip_suffix(')')?;
+    Some(dovecot_conf::unquote(value.trim()))
 }
 
 fn uidl_format(format: &str) -> String {

@@ -20,7 +20,15 @@ impl Importer {
             return self.drop_unused("quota");
         }
 
+        if !self.loads("lmtp", "quota") && !self.loads("lda", "quota") {
+            self.unsupported(
+                "mail_plugins: quota",
+                "it was not loaded for deliveries; mail for a full account now bounces",
+            );
+        }
+
         if let Some(root) = self.conf.take("quota") {
+            self.out.put_some("quota.name", root.split(':').nth(1).filter(|name| !name.is_empty()));
             self.quota_root(&root);
         }
         if let Some(mut root) = self
@@ -30,6 +38,7 @@ impl Importer {
             .position(|block| block.kind == "quota")
             .map(|at| self.conf.blocks.remove(at))
         {
+            self.out.put("quota.name", root.name.as_str());
             self.out.put("quota.grace", "10M");
             for warning in root.take_blocks("warning") {
                 self.warning_block(warning);

@@ -13,9 +13,23 @@ impl Importer {
     pub(crate) fn scripts(&mut self) {
         self.imap_events();
         if !self.has_plugin("sieve") {
+            self.out.put("sieve.run_personal", false);
+            if self.protocols.iter().any(|protocol| protocol == "sieve") {
+                self.note(
+                    "sieve",
+                    "the plugin was not loaded, so users' scripts do not run; see sieve.run_personal",
+                );
+            }
             for prefix in ["sieve_before", "sieve_after", "sieve_default"] {
                 self.drop_unused(prefix);
             }
+        }
+
+        if self.loads("lda", "sieve")
+            && !self.loads("lmtp", "sieve")
+            && self.protocols.iter().any(|on| on == "lmtp")
+        {
+            self.note("sieve", "the plugin was loaded only for dovecot-lda; scripts now also run for LMTP");
         }
 
         self.script_locations();
@@ -218,14 +232,14 @@ impl Importer {
                     sieve::check(script.as_bytes()).is_ok(),
                     sieve::check_trusted(script.as_bytes()).is_ok(),
                 ) {
-                    (true, true, _) => {
+                    (true, true, _) if key == "sieve_extensions" => {
                         self.unsupported(&label, "Roost cannot turn an extension off, so users can use it")
                     }
                     (false, _, false) => {
                         self.unsupported(&label, "scripts that require this extension do not run")
                     }
                     (false, false, true) if key == "sieve_extensions" => {
-                        self.note(&label, "only the operator's scripts can use this extension")
+                        self.unsupported(&label, "a user's script that requires this extension does not run; `roost rehearse` names those users")
                     }
                     _ => {}
                 }

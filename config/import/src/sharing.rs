@@ -68,6 +68,12 @@ impl Importer {
             self.unsupported(label, "shared mailboxes move to a level with their owner's full name");
         }
 
+        let anyone = self.conf.take_any(&["acl_anyone", "imap_acl_allow_anyone"]).unwrap_or_default();
+        self.out.put(
+            "acl.allow_anyone",
+            ["allow", "authenticated", "yes"].contains(&anyone.to_lowercase().as_str()),
+        );
+
         let key = "mail_shared_explicit_inbox";
         let is_explicit = block.take_flag(key).or(self.conf.take_flag(key));
         self.out.put("acl.explicit_inbox", is_explicit.unwrap_or(false));

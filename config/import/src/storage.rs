@@ -8,6 +8,7 @@ use crate::output::Put as _;
 impl Importer {
     pub(crate) fn storage(&mut self) {
         self.compression();
+        self.attachments();
         if self.has_plugin("mail_crypt") {
             self.encryption();
         } else {
@@ -22,6 +23,23 @@ impl Importer {
             self.note("lazy_expunge", "expunged mail is kept for `roost undelete` instead of in a folder; mail.hold_expunged sets the time");
         }
         self.drop_unused("lazy_expunge");
+    }
+
+    fn attachments(&mut self) {
+        let directory = self.conf.take_any(&["mail_attachment_dir", "mail_ext_attachment_path"]);
+        if directory.is_none() || self.out.text_at("mail.format") == Some("maildir") {
+            self.drop_unused("mail_attachment_");
+            return self.drop_unused("mail_ext_attachment");
+        }
+        self.out.put_some("mail.attachment_dir", directory);
+
+        if self.conf.get("mail_attachment_fs").is_some_and(|driver| driver.ends_with("posix")) {
+            self.conf.remove("mail_attachment_fs");
+        }
+        for prefix in ["mail_attachment", "mail_ext_attachment"] {
+            self.drop_unused(&format!("{prefix}_hash"));
+            self.drop_unused(&format!("{prefix}_min_size"));
+        }
     }
 
     fn compression(&mut self) {

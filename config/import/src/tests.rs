@@ -6,9 +6,13 @@ const BASE: &str = "protocols = imap\nssl = no\nmail_uid = 5000\nmail_gid = 5000
     mail_location = maildir:/var/vmail/%d/%n\npassdb {\n driver = passwd-file\n args = users\n}\n";
 
 fn imported(text: &str) -> Result<Imported, ConfError> {
+    imported_with(text, &ImportOptions::default())
+}
+
+fn imported_with(text: &str, options: &ImportOptions) -> Result<Imported, ConfError> {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("dovecot.conf"), text).unwrap();
-    let mut imported = import(&directory.path().join("dovecot.conf"), None, None)?;
+    let mut imported = import(&directory.path().join("dovecot.conf"), options)?;
     imported.toml = imported.toml.replace(directory.path().to_str().unwrap(), "");
     Ok(imported)
 }
@@ -72,7 +76,7 @@ fn each_loss_is_named_with_its_consequence_and_without_its_value() {
 #[test]
 fn a_passdb_is_left_out_if_its_restriction_cannot_be_kept() {
     for (setting, count) in [
-        ("username_filter = admin", 1),
+        ("username_filter = admin", 2),
         ("result_success = continue", 1),
         ("override_fields = proxy=y", 1),
         ("override_fields = allow_nets=::1", 2),
@@ -84,10 +88,125 @@ fn a_passdb_is_left_out_if_its_restriction_cannot_be_kept() {
 }
 
 #[test]
-fn a_replica_becomes_a_commented_site() {
-    let text =
-        imported(&format!("{BASE}plugin {{\nmail_replica = tcp:b.example.org:12345\n}}")).unwrap().toml;
-    assert!(text.contains("# [[replication.site]]") && text.contains("b.example.org"), "{text}");
+fn a_replica_needs_a_site_and_becomes_a_draft_of_the_other() {
+    let text = format!("{BASE}plugin {{\nmail_replica = tcp:[2001:db8::2]:12345\n}}");
+    assert!(imported(&text).unwrap().toml.contains("not supported: mail_replica"));
+
+    let options =
+        ImportOptions { site: Some("b".to_owned()), slot: Some(1), node: Some(2), ..Default::default() };
+    let toml = imported_with(&text, &options).unwrap().toml;
+    assert!(!toml.contains("not supported"), "{toml}");
+
+    let (body, draft) = toml.split_once("complete these:\n").unwrap();
+    let draft = draft.split("\n\n").next().unwrap().replace('#', "");
+    let body = body.replace("[listen]\n", "[listen]\npeer = \"[::]:7001\"\n");
+    let config = config::load(&format!("{body}\n{draft}"), Path::new("/roost.toml")).unwrap();
+    let other = &config.replication.site[0];
+    assert_eq!((config.cluster.site.as_str(), config.replication.slot, config.node.id), ("b", 1, 2));
+    assert_eq!((other.name.as_str(), other.slot), ("a", 0));
+    assert!(draft.contains("[2001:db8::2]:7001"));
+}
+
+#[test]
+fn settings_that_users_would_not_notice_raise_no_alarm() {
+    for more in [
+        "service imap-login {;service_count = 1;}",
+        "imap_capability = +SPECIAL-USE",
+        "mail_attachment_dir = /a;mail_attachment_fs = sis posix;imapc_host = old.example.org",
+        "service imap-login {;inet_listener imap {;name = imap;};}",
+        "import_environment {;TZ = UTC;}",
+        "mail_plugins = acl;acl_globals_only = no",
+        "sieve_global_extensions {;editheader = no;}",
+        "service imap-login {;executable = imap-login director;}",
+        "service imap-login {;inet_listener balanced {;port = 10143;haproxy = yes;};}",
+        "mail_home = /var/vmail/%2.256Nu/%u;mail_location = mdbox:~/mdbox:INDEX=/fast/%u:LISTINDEX=/shm/%u/list",
+        "mail_location =;mail_driver = %{userdb:mail_driver | default('maildir')};mail_path = %{userdb:mail_path}",
+    ] {
+        assert_eq!(with(more).1, "", "{more}");
+    }
+}
+
+#[test]
+fn a_plugin_applies_only_where_it_was_loaded() {
+    let list = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&list, "quota sieve\n").unwrap();
+    let (config, unsupported) = with(&format!(
+        "mail_plugins = <{};plugin {{;quota = count:Mail;quota_rule = *:bytes=1;}}",
+        list.path().display()
+    ));
+    assert_eq!((unsupported.as_str(), config.quota.name.as_str(), config.quota.rules.len()), ("", "Mail", 1));
+    assert!(config.sieve.run_personal && !with("").0.sieve.run_personal);
+
+    assert!(with("protocol imap {;mail_plugins = quota;}").1.contains("now bounces"));
+    for (protocol, creates) in [("lda", false), ("lmtp", true)] {
+        let lmtp = with(&format!("protocol {protocol} {{;lda_mailbox_autocreate = yes;}}")).0.lmtp;
+        assert_eq!((lmtp.create_mailboxes, lmtp.create_detail_mailboxes), (true, creates));
+    }
+}
+
+#[test]
+fn the_sasl_port_keeps_its_address() {
+    let (config, unsupported) = with("service auth {;inet_listener {;address = 0.0.0.0;port = 12345;};}");
+    assert_eq!(
+        (unsupported.as_str(), config.listen.sasl[0].address.to_string().as_str()),
+        ("", "0.0.0.0:12345")
+    );
+    assert!(!config.auth.sasl_networks.iter().any(|network| network.contains([192, 0, 2, 1].into())));
+}
+
+#[test]
+fn a_dictionary_map_may_have_full_names() {
+    let (config, unsupported) = with(
+        "dovecot_config_version = 2.4.0;mail_plugins = last_login;sql_driver = sqlite;sqlite_path = /db;\
+         last_login {;dict sql {;dict_map shared/last-login/all {;sql_table = t;dict_map_username_field = name;\
+         dict_map_value_field at {;};};};}",
+    );
+    assert_eq!((unsupported.as_str(), config.dict[0].map.len()), ("", 1));
+}
+
+/// Imports a configuration whose only user has these fields, and tries that user.
+fn tried(fields: &str) -> (config::Config, String) {
+    let users = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&users, format!("ada@example.org:{{PLAIN}}hunter2::::::{fields}\n")).unwrap();
+    let text = BASE.replace("args = users", &format!("args = {}", users.path().display()));
+
+    let mut imported = imported(&text.replace("maildir:/var/vmail/%d/%n", "mbox:/var/vmail/%u")).unwrap();
+    imported.try_connections(|_| Ok(())).unwrap();
+    let unsupported = imported.findings.iter().filter(|finding| finding.impact == Impact::Unsupported);
+    (
+        config::load(&imported.toml, Path::new("/roost.toml")).unwrap(),
+        unsupported.map(ToString::to_string).collect(),
+    )
+}
+
+#[test]
+fn what_only_a_lookup_shows_is_reported() {
+    for (fields, expected) in [
+        ("proxy_maybe=y host=192.0.2.9", "auth.local_hosts"),
+        ("userdb_home=/srv/%{unknown}", "1 of its users cannot log in"),
+        ("userdb_mail=maildir:~/Maildir:DIRNAME=x", "does not open"),
+        ("userdb_namespace/inbox/prefix=INBOX.", "namespace/inbox/prefix"),
+    ] {
+        let (_, unsupported) = tried(fields);
+        assert!(
+            unsupported.contains(expected) && !unsupported.contains("hunter2"),
+            "{fields}: {unsupported}"
+        );
+    }
+
+    for fields in [
+        "proxy_maybe=y host=127.0.0.1",
+        "allow_nets=127.0.0.0/8,local,note=app",
+        "userdb_namespace/inbox/mailbox/Trash/autoexpunge=0",
+    ] {
+        assert_eq!(tried(fields).1, "", "{fields}");
+    }
+}
+
+#[test]
+fn the_separator_follows_the_stores_that_users_have() {
+    assert_eq!(tried("").0.quirks.imap_separator, config::Separator::Slash);
+    assert_eq!(tried("userdb_mail=maildir:/var/vmail/ada").0.quirks.imap_separator, config::Separator::Dot);
 }
 
 #[test]
@@ -110,11 +229,12 @@ fn a_file_imports_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn a_node_does_not_start_with_a_location_whose_uids_it_would_lose() {
-    for location in ["mdbox:~/mdbox:INDEX=/fast/%u", "maildir:~/Maildir:CONTROL=/fast/%u"] {
+fn a_node_does_not_start_with_a_location_whose_subscriptions_it_would_lose() {
+    for location in ["mdbox:~/mdbox:SUBSCRIPTIONS=other", "mbox:~/mail:CONTROL=/fast/%u"] {
         let text = imported(&format!("{BASE}mail_location = {location}")).unwrap().toml;
         assert!(
-            text.contains("would lose UIDs") && config::load(&text, Path::new("/roost.toml")).is_err(),
+            text.contains("would lose subscriptions")
+                && config::load(&text, Path::new("/roost.toml")).is_err(),
             "{text}"
         );
     }

@@ -192,9 +192,9 @@ fn durations_and_sizes_are_read_with_their_units() {
 fn unsupported_settings_are_refused_with_advice() {
     refused("[mail]\nformat = \"mbox\"\n", 2, &["maildir", "mdbox", "sdbox"]);
     refused(
-        "[mail]\nlocation = \"maildir:~/Maildir:CONTROL=~/control\"\n",
+        "[mail]\nlocation = \"maildir:~/Maildir:SUBSCRIPTIONS=other\"\n",
         2,
-        &["CONTROL=", "beside the mail"],
+        &["SUBSCRIPTIONS=", "beside the mail"],
     );
     refused("[listen]\nsasl = [\"0.0.0.0:12345\"]\n", 2, &["passwords", "127.0.0.1"]);
     refused("[acl]\nprefix = \"a/b\"\n", 2, &["one level"]);

@@ -18,6 +18,8 @@ section! {
     Acl requires [] {
         /// Whether users see mailboxes that others share with them.
         enabled: bool = true,
+        /// Whether users can grant rights to "anyone" and "authenticated". `roost acl` always can.
+        allow_anyone: bool = true,
         /// Prefix of the shared namespace. With "shared", bob's mailboxes appear as
         /// shared/bob@example.org/NAME. Must be the same on all nodes and at all sites.
         prefix: String = "shared".to_owned(),

@@ -23,8 +23,8 @@ section! {
         lmtp: Vec<Listener> = Vec::new(),
         /// ManageSieve, with STARTTLS, for uploading Sieve scripts. Clients expect port 4190.
         managesieve: Vec<Listener> = Vec::new(),
-        /// Dovecot's auth-client protocol, which Postfix and Exim use to check passwords. Must be a loopback
-        /// address or a UNIX socket.
+        /// Dovecot's auth-client protocol, which Postfix and Exim use to check passwords. An address other than
+        /// loopback requires auth.sasl_networks.
         sasl: Vec<Listener> = Vec::new(),
         /// Postfix's policy protocol, to refuse mail for full accounts before it is accepted.
         quota_policy: Vec<Listener> = Vec::new(),
@@ -80,8 +80,9 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         Endpoint::Tcp(address) => address.ip().is_loopback(),
         Endpoint::Unix(_) => true,
     };
-    if !sasl.iter().all(|listener| loopback(&listener.address)) {
-        let advice = "this listener receives passwords in plain text; listen on 127.0.0.1 or a UNIX socket";
+    if !sasl.iter().all(|listener| loopback(&listener.address)) && config.auth.sasl_networks.is_empty() {
+        let advice = "this listener receives passwords in plain text; listen on 127.0.0.1 or a UNIX socket, or name \
+             the MTAs in auth.sasl_networks";
         reader.complain_at("listen.sasl", advice);
     }
 

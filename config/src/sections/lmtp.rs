@@ -13,6 +13,8 @@ section! {
         detail_mailbox: bool = false,
         /// Whether a missing mailbox is created for user+folder, `roost deliver -m` and Sieve's fileinto.
         create_mailboxes: bool = false,
+        /// With `false`, create_mailboxes does not apply to user+folder, so senders cannot create mailboxes.
+        create_detail_mailboxes: bool = true,
         /// Whether a mailbox that a delivery creates is also subscribed.
         subscribe_mailboxes: bool = false,
     }

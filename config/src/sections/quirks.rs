@@ -22,6 +22,8 @@ section! {
         /// Whether to allow only one POP3 session per account at a time (RFC 1939 §3). Dovecot allows several
         /// by default.
         pop3_lock: bool = true,
+        /// Whether QUIT sets \Seen on the messages that a POP3 client has retrieved, as in Dovecot.
+        pop3_sets_seen: bool = false,
         /// Dovecot's imap_client_workarounds: "delay-newmail", "tb-lsub-flags" and "tb-extra-mailbox-sep". The
         /// last is always in effect.
         imap_workarounds: Vec<ImapWorkaround> = Vec::new(),

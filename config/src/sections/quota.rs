@@ -8,6 +8,8 @@ use crate::value::{QuotaResource, Size};
 section! {
     /// `[quota]`
     Quota requires [] {
+        /// The name that `roost doveadm quota get` prints.
+        name: String = "User quota".to_owned(),
         /// Maximum bytes per account. "0" means no limit. Dovecot's quota_rule field in the user database
         /// overrides it.
         storage: Size = Size(0),

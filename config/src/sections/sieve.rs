@@ -27,6 +27,8 @@ section! {
         /// Dovecot's sieve setting, such as "file:/var/sieve/%u;active=/var/sieve/%u.sieve". The scripts there
         /// are copied into an account when it is first opened.
         personal: Option<PersonalScripts> = None,
+        /// With `false`, users can still upload scripts, but deliveries do not run them.
+        run_personal: bool = true,
         /// Directory of NAME.sieve files that scripts can use with 'include :global "NAME"'. They are
         /// reloaded when they change, and must be the same on all nodes.
         global: Option<PathBuf> = None,

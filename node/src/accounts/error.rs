@@ -45,6 +45,10 @@ pub enum AccountError {
         "many homes are missing, which looks like an outage: mount the volume, or repair each user by name"
     )]
     ManyHomesMissing,
+    #[error(
+        "another server has this user's mail, and mail.adopt is \"manual\": run `roost adopt` to take it over"
+    )]
+    NotAdopted,
     #[error("the account was closed")]
     Closed,
     #[error("not open")]

@@ -21,6 +21,7 @@ pub mod maildrop;
 pub mod observers;
 pub mod open_retry;
 mod other_users;
+mod own_autoexpunge;
 pub mod quota;
 pub mod registry;
 pub(crate) mod removal;
@@ -148,6 +149,8 @@ pub struct Account {
     location: AccountLocation,
     /// True if the last lookup named no home.
     pub has_default_home: AtomicBool,
+    /// True once `roost adopt` has been run for this account.
+    pub may_adopt: AtomicBool,
     /// The permit to keep files open between batches.
     slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
     shared: Arc<RegistryContext>,
@@ -238,6 +241,7 @@ impl Account {
             user: user.to_owned(),
             location,
             has_default_home: AtomicBool::new(false),
+            may_adopt: AtomicBool::new(false),
             slot: Mutex::default(),
             shared: Arc::clone(&registry.shared),
             pool: Arc::downgrade(&registry.pool),
@@ -439,7 +443,8 @@ impl Account {
     fn setup_in(&self, home: store::paths::Home, epoch: Epoch) -> Result<Setup, AccountError> {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
-        let home = home.with_scripts(self.script_paths()).with_storage(self.storage_options()?);
+        let scripts = self.location.script_paths(shared.personal_scripts.as_ref(), &self.user);
+        let home = home.with_scripts(scripts).with_storage(self.storage_options()?);
 
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
@@ -451,6 +456,7 @@ impl Account {
         let (cache, paging) = caches::of_account(&fs, &shared.storage.cache_fs, &shared.caches, self.id);
 
         let mut limits = Limits { retention: self.retention(), ..shared.limits.clone() };
+        own_autoexpunge::apply(&self.location.autoexpunge, &mut limits.autoexpunge);
         let mut configured = shared.configured.clone();
         if self.is_public() {
             // `[[mail.mailbox]]` is about the mailboxes of users.

@@ -24,6 +24,14 @@ pub(crate) struct AclEntry {
     pub(crate) taken_away: Vec<String>,
 }
 
+impl AclEntry {
+    /// The rights, with a `-` before each negative one.
+    pub(crate) fn signed_rights(&self) -> Vec<String> {
+        let negative = self.taken_away.iter().map(|right| format!("-{right}"));
+        self.rights.iter().cloned().chain(negative).collect()
+    }
+}
+
 /// Lists the entries, starting with the owner's.
 #[derive(Serialize)]
 pub(crate) struct GetAcl {

@@ -1,4 +1,4 @@
-//! Tries a login and explains the result.
+//! Tries a login and explains the result, and shows what the user databases say.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -7,8 +7,9 @@ use auth::{LoginContext, LoginOutcome, Password};
 use model::ownership::OwnerNode;
 use model::user::account_id;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+use super::users::is_pattern;
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::time;
 
@@ -75,5 +76,50 @@ impl SiteOperation for TestLogin {
             extra: record.extra.clone(),
             owner,
         })
+    }
+}
+
+/// Lists the users that match a pattern, or shows one user's fields.
+#[derive(Serialize)]
+pub(crate) struct LookUpUsers {
+    pub(crate) pattern: String,
+}
+
+/// The fields by user. They are empty for a pattern.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FoundUsers {
+    pub(crate) users: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+impl SiteOperation for LookUpUsers {
+    type Reply = FoundUsers;
+    const COMMAND: &str = "auth lookup";
+    const OPERANDS: &[&str] = &["pattern"];
+
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        let services = &context.running.services;
+        if is_pattern(&self.pattern) {
+            let listed = services.auth.users().await.map_err(AdminError::try_again)?;
+            let names = listed.iter().map(|listed| listed.user.to_string());
+            let matching = names.filter(|name| model::wildcard::matches(&self.pattern, name));
+            return Ok(FoundUsers { users: matching.map(|name| (name, BTreeMap::new())).collect() });
+        }
+
+        let record = services.auth.lookup(&self.pattern).await.map_err(AdminError::try_again)?;
+        let record = record.ok_or_else(|| AdminError::no_user(&self.pattern))?;
+        let home = services
+            .homes
+            .home(&record)
+            .map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
+
+        // Other fields can be secrets of other programs.
+        let known = record.extra.iter().filter(|(name, _)| auth::passdb::is_known_field(name));
+        let mut fields: BTreeMap<String, String> = known
+            .map(|(name, value)| (name.trim_start_matches("userdb_").to_owned(), value.clone()))
+            .collect();
+        let common = context.running.config.mail.location.as_ref().map(|location| location.text().to_owned());
+        fields.extend(record.mail.or(common).map(|location| ("mail".to_owned(), location)));
+        fields.insert("home".to_owned(), home.display().to_string());
+        Ok(FoundUsers { users: [(record.user.to_string(), fields)].into() })
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use account::api::admin::RetainedMailbox;
 use account::handle::AccountHandle;
-use account::{Change, MailboxView};
+use account::{Change, MailboxView, Snapshot};
 use model::{MailboxName, SpecialUse};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -191,9 +191,14 @@ impl AccountOperation for CreateMailboxes {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(crate) struct DeleteMailboxes {
     pub(crate) names: Vec<MailboxName>,
+    /// Also deletes the mailboxes below each name.
+    pub(crate) recursive: bool,
+    /// Stops at a mailbox that has messages.
+    pub(crate) require_empty: bool,
+    pub(crate) unsubscribe: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -208,10 +213,36 @@ impl AccountOperation for DeleteMailboxes {
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
-        for name in &self.names {
+        let names = self.selected(&*one.snapshot()?);
+        for name in &names {
+            if self.require_empty {
+                let snapshot = one.account.rescan().await?;
+                let view = snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
+                if view.is_some_and(|view| !view.is_empty()) {
+                    return Err(AdminError::new(ErrorKind::Data, format!("{name} is not empty")));
+                }
+            }
+
             one.account.change(Change::Delete { name: name.clone() }).await?;
+            if self.unsubscribe {
+                one.account.change(Change::Subscribe { name: name.clone(), on: false }).await?;
+            }
         }
-        Ok(MailboxesDeleted { deleted: texts(&self.names) })
+        Ok(MailboxesDeleted { deleted: texts(&names) })
+    }
+}
+
+impl DeleteMailboxes {
+    /// The mailboxes to delete, children first.
+    fn selected(&self, snapshot: &Snapshot) -> Vec<MailboxName> {
+        if !self.recursive {
+            return self.names.clone();
+        }
+        let existing =
+            snapshot.mailboxes.iter().filter(|(_, entry)| entry.view.is_some()).map(|(name, _)| name);
+        let below = existing.filter(|name| self.names.iter().any(|parent| name.is_below(parent)));
+        let all: BTreeSet<&MailboxName> = below.chain(&self.names).collect();
+        all.into_iter().rev().cloned().collect()
     }
 }
 
@@ -267,6 +298,8 @@ impl AccountOperation for UnsubscribeMailboxes {
 pub(crate) struct RenameMailbox {
     pub(crate) from: MailboxName,
     pub(crate) to: MailboxName,
+    /// Subscribes to the new name instead of the old one.
+    pub(crate) subscribe: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -283,6 +316,10 @@ impl AccountOperation for RenameMailbox {
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
         one.account.change(Change::Rename { from: self.from.clone(), to: self.to.clone() }).await?;
+        if self.subscribe {
+            one.account.change(Change::Subscribe { name: self.from.clone(), on: false }).await?;
+            one.account.change(Change::Subscribe { name: self.to.clone(), on: true }).await?;
+        }
         Ok(MailboxRenamed { from: self.from.to_string(), to: self.to.to_string() })
     }
 }

@@ -1,4 +1,4 @@
-//! Saves and expunges messages, and reclaims their space.
+//! Saves, moves and expunges messages, and reclaims their space.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +59,41 @@ impl AccountOperation for ExpungeMessages {
             }
         }
         Ok(MessagesExpunged { expunged })
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct MoveMessages {
+    pub(crate) to: MailboxName,
+    /// The words of a [`ParsedQuery`].
+    pub(crate) query: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MessagesMoved {
+    pub(crate) moved: usize,
+}
+
+impl AccountOperation for MoveMessages {
+    type Reply = MessagesMoved;
+    const COMMAND: &str = "move";
+    const OPERANDS: &[&str] = &["user", "to", "query"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let query = ParsedQuery::parse(&self.query, time::unix_s())?;
+        let one = context.open(&user.record).await?;
+        if one.snapshot()?.by_name(&self.to).is_none_or(|entry| entry.view.is_none()) {
+            return Err(AdminError::no_mailbox(self.to.as_str()));
+        }
+
+        let mut moved = 0;
+        for found in search_account(&one, &query).await?.into_iter().filter(|found| found.name != self.to) {
+            for uids in found.uids().chunks(CHANGE_BATCH) {
+                moved +=
+                    one.account.move_messages((&*found.view).into(), uids.to_vec(), self.to.clone()).await?;
+            }
+        }
+        Ok(MessagesMoved { moved })
     }
 }
 

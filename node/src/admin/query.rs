@@ -207,7 +207,11 @@ impl Parser {
             }
             "SENTBEFORE" | "SENTON" | "SENTSINCE" => {
                 let typed = self.argument(name)?;
-                let day = format::parse_date(&typed).ok_or_else(|| invalid_date(name, &typed))?;
+                let day = format::parse_date(&typed).or_else(|| {
+                    self.has_age = true;
+                    format::parse_date(format::text(format::parse(&typed, self.now_unix_s)?).get(..10)?)
+                });
+                let day = day.ok_or_else(|| invalid_date(name, &typed))?;
                 line.extend_from_slice(format!(" {day}").as_bytes());
             }
             _ => {}
@@ -240,8 +244,7 @@ impl Parser {
 fn invalid_date(key: &str, typed: &str) -> AdminError {
     let key = key.to_ascii_uppercase();
     AdminError::usage(format!(
-        "{key}: {typed:?} is not a date; use 2026-02-01, 1-Feb-2026 or, except with SENT..., an \
-         age such as 30d"
+        "{key}: {typed:?} is not a date; use 2026-02-01, 1-Feb-2026 or an age such as 30d"
     ))
 }
 
@@ -357,7 +360,7 @@ mod tests {
     #[test]
     fn dates_can_be_relative() {
         assert_eq!(parse(&["savedbefore", "1d"]).unwrap(), ParsedQuery::Query(Query::SavedBefore(913_600)));
-        assert!(parse(&["sentsince", "2026-02-01"]).is_ok());
+        assert_eq!(parse(&["sentbefore", "1d"]).unwrap(), parse(&["sentbefore", "1970-01-11"]).unwrap());
     }
 
     #[test]

@@ -68,7 +68,7 @@ fn account_operations_travel_as_their_commands() {
         "mailbox create --special-use=Junk --subscribe --user=ada -- -A",
     );
     check(
-        for_ada(RenameMailbox { from: name(), to: MailboxName::inbox() }),
+        for_ada(RenameMailbox { from: name(), to: MailboxName::inbox(), subscribe: false }),
         "mailbox rename --user=ada -- -A INBOX",
     );
     check(for_ada(UndeleteMailbox { wanted: text(), new_name: None }), "mailbox undelete --user=ada -- -x");
@@ -96,6 +96,6 @@ fn only_a_call_for_several_users_can_carry_a_pattern() {
     check(wire::for_users(&GetQuota, "*"), "quota get --user=* --");
     check(wire::for_user(&GetQuota, "*").unwrap(), "quota get -- *");
 
-    let delete = DeleteMailboxes { names: vec![name()] };
+    let delete = DeleteMailboxes { names: vec![name()], ..Default::default() };
     assert_eq!(wire::for_user(&delete, "*").unwrap_err().kind, ErrorKind::NoUser);
 }

@@ -2,7 +2,7 @@
 //!
 //! Most commands run inside a node. The client sends the arguments over the admin socket, and the node parses
 //! them with the same definitions. `demo`, `serve`, `doctor`, `config check|show`, `cluster pki|rebuild`,
-//! `backup extract`, `pw`, `completions` and `man` need no running node.
+//! `backup extract`, `rehearse`, `pw`, `completions` and `man` need no running node.
 //!
 //! Invariants:
 //! - Every command exits with one of the codes in [`exit`]. Errors go to standard error.
@@ -108,7 +108,7 @@ pub(crate) enum Command {
     /// Manage app passwords
     #[command(subcommand)]
     Password(commands::password::PasswordCommand),
-    /// Test a login
+    /// Test a login, or look a user up
     #[command(subcommand)]
     Auth(commands::auth::AuthCommand),
     /// List live sessions
@@ -145,6 +145,7 @@ pub(crate) enum Command {
     Save(commands::save::SaveArgs),
     Deliver(commands::deliver::DeliverArgs),
     Doveadm(doveadm::DoveadmArgs),
+    Rehearse(commands::rehearse::RehearseArgs),
     /// Serve another server's mail store in place
     Adopt(commands::adopt::AdoptArgs),
     /// Export an account as a store that Dovecot can open
@@ -218,7 +219,7 @@ pub fn main() -> ExitCode {
 
     // A link with the name of one of Dovecot's programs stands in for that program.
     match words.first().and_then(|program| std::path::Path::new(program).file_name()?.to_str()) {
-        Some("doveadm") => words.insert(1, "doveadm".into()),
+        Some("doveadm" | "dsync") => words.insert(1, "doveadm".into()),
         Some("dovecot-lda" | "deliver") => words.insert(1, "deliver".into()),
         Some(_) | None => {}
     }
@@ -251,6 +252,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
             commands::backup::extract::run(&args, &cli.globals)
         }
         Command::Doveadm(args) => doveadm::run(args, &cli.globals),
+        Command::Rehearse(args) => commands::rehearse::run(&args, &cli.globals),
         Command::Doctor(args) => commands::doctor::run(&args, &cli.globals),
         Command::Pw(args) => commands::pw::run(&args, cli.globals.json),
         Command::Completions(args) => commands::man::completions(&args),
@@ -315,6 +317,9 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
     match command {
         Command::Config(commands::config::ConfigCommand::Reload) => commands::config::reload(context).await,
         Command::Auth(commands::auth::AuthCommand::Test(args)) => commands::auth::test(context, &args).await,
+        Command::Auth(commands::auth::AuthCommand::Lookup(args)) => {
+            commands::auth::lookup(context, &args).await
+        }
         Command::Password(command) => commands::password::run(context, command).await,
         Command::Who(args) => commands::who::run(context, &args).await,
         Command::Kick(args) => commands::kick::run(context, &args).await,
@@ -365,6 +370,7 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         | Command::Doctor(_)
         | Command::Pw(_)
         | Command::Doveadm(_)
+        | Command::Rehearse(_)
         | Command::Completions(_)
         | Command::Man(_) => Err(AdminError::usage("this command does not run inside a node")),
     }

@@ -257,18 +257,15 @@ impl Filter {
                 .and_then(|snapshot| snapshot.by_name(name))
                 .is_some_and(|entry| entry.view.is_some())
         };
+        let may_create =
+            self.lmtp.create_mailboxes && (self.lmtp.create_detail_mailboxes || !append.mailbox.is_inbox());
         let requested = if append.mailbox.is_inbox() {
             envelope.and_then(|envelope| self.detail_mailbox(envelope, &account.user))
         } else {
             Some(append.mailbox)
         };
         let mailbox = match requested {
-            Some(name)
-                if exists(&name)
-                    || (self.lmtp.create_mailboxes && self.create_mailbox(account, &name).await?) =>
-            {
-                name
-            }
+            Some(name) if exists(&name) || (may_create && self.create_mailbox(account, &name).await?) => name,
             Some(_) | None => MailboxName::inbox(),
         };
 
@@ -278,6 +275,7 @@ impl Filter {
         };
 
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
+        let script = script.filter(|_| self.config.run_personal);
         let mut scripts = self.steps_of(&self.config.before, account).await?;
         match &script {
             Some(name) => scripts.push(ScriptStep::Own(name.clone())),

@@ -215,7 +215,7 @@ pub async fn serve(
 pub async fn serve_mtas<F>(
     bound: BoundListener,
     mut stopping: watch::Receiver<bool>,
-    converse: impl Fn(Stream) -> F,
+    converse: impl Fn(Stream, IpAddr) -> F,
 ) where
     F: Future<Output = std::io::Result<()>> + Send + 'static,
 {
@@ -226,8 +226,8 @@ pub async fn serve_mtas<F>(
         };
 
         match accepted {
-            Ok((stream, _)) => {
-                let conversation = converse(stream);
+            Ok((stream, remote)) => {
+                let conversation = converse(stream, remote);
                 let mut stopping = stopping.clone();
                 tokio::spawn(async move {
                     let ended = tokio::select! {

@@ -137,6 +137,7 @@ fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
         site: if config.replication.site.0.is_empty() { None } else { SiteId::new(config.replication.slot) },
         names: names(config),
         sharing: sharing(&config.acl),
+        allows_anyone: config.acl.allow_anyone,
         reads_only: false,
         workarounds: imap::Workarounds {
             delays_new_mail: config.quirks.imap_workarounds.contains(&ImapWorkaround::DelayNewmail),
@@ -191,6 +192,7 @@ fn pop3_options(config: &Config) -> pop3::Options {
         idle: config.limits.pop3_idle_timeout,
         uidl_format: config.quirks.pop3_uidl_format.clone(),
         lock: config.quirks.pop3_lock,
+        sets_seen: config.quirks.pop3_sets_seen,
         replaces_nuls: config.quirks.pop3_workarounds.contains(&Pop3Workaround::OutlookNoNuls),
         ends_headers: config.quirks.pop3_workarounds.contains(&Pop3Workaround::OeNsEoh),
         login_failures_max: config.limits.login_attempts,

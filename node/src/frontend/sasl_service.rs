@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use auth::passdb::Network;
 use auth::{Authenticator, LoginContext, LoginOutcome, SaslExchange, SaslProgress};
 use codec::dovecot_auth::{self, Auth, LINE_BYTES_MAX, MtaAuthFailure, Request};
 use futures::future::BoxFuture;
@@ -44,15 +45,22 @@ type ExchangeStep = (u32, Option<(SaslExchange, SaslProgress)>);
 pub struct SaslService {
     pub auth: Arc<Authenticator>,
     pub metrics: Arc<Metrics>,
+    /// The MTAs that may connect, besides those on this host.
+    pub networks: Vec<Network>,
 }
 
 /// Accepts connections until the node stops.
 pub async fn serve(bound: BoundListener, sasl: Arc<SaslService>, stopping: watch::Receiver<bool>) {
-    serve_mtas(bound, stopping, |stream| {
+    serve_mtas(bound, stopping, |stream, remote| {
         let sasl = Arc::clone(&sasl);
         let number = CONNECTIONS.fetch_add(1, Ordering::Relaxed);
-        async move { serve_connection(stream, &sasl, number).await }
-            .instrument(tracing::info_span!("mta", number))
+        async move {
+            if !remote.is_loopback() && !sasl.networks.iter().any(|network| network.contains(remote)) {
+                return Err(std::io::Error::other(format!("{remote} is not in auth.sasl_networks")));
+            }
+            serve_connection(stream, &sasl, number).await
+        }
+        .instrument(tracing::info_span!("mta", number))
     })
     .await;
 }

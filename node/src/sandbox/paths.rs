@@ -65,6 +65,8 @@ impl AllowedPaths {
         paths.readable.extend(
             files.map(PathBuf::as_path).chain([config_file, "/etc/resolv.conf".as_ref()]).flat_map(around),
         );
+        let databases = config.auth.passdb.iter().chain(&*config.auth.userdb);
+        paths.readable.extend(databases.filter_map(|entry| Some(entry.passwd_files()?.directory())));
         paths.readable.extend(
             ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().filter_map(std::env::var_os).map(PathBuf::from),
         );
@@ -94,7 +96,10 @@ impl AllowedPaths {
 
         let indexes =
             acl.namespace.iter().flat_map(|namespace| &namespace.private_index).chain(&acl.private_index);
-        self.readable.extend(indexes.filter_map(UserPath::common_prefix));
+        let sides =
+            mail.location.iter().chain(&public).flat_map(|at| [&at.index, &at.control, &at.list_index]);
+        let read_only = indexes.chain(sides.flatten()).chain(&mail.attachment_dir);
+        self.readable.extend(read_only.filter_map(UserPath::common_prefix));
 
         let on_imap = sieve.imap.iter().flat_map(|entry| [&entry.before, &entry.after]).flatten();
         let scripts =

@@ -420,6 +420,14 @@ struct Listeners {
     mount_stats: Option<nfs_compat::traffic::MountStats>,
 }
 
+fn new_sasl_service(running: &NodeContext) -> Arc<sasl_service::SaslService> {
+    Arc::new(sasl_service::SaslService {
+        auth: Arc::clone(&running.services.auth),
+        metrics: Arc::clone(&running.services.metrics),
+        networks: running.config.auth.sasl_networks.clone(),
+    })
+}
+
 fn listen(
     running: &Arc<NodeContext>,
     sockets: Listeners,
@@ -448,18 +456,16 @@ fn listen(
         let bound = bound.into_async()?;
         addresses.extend(bound.address().map(|address| (name.to_owned(), address)));
         let node = Arc::clone(running);
-        let Services { auth, metrics, standby, .. } = &*running.services;
         match name {
-            "sasl" => {
-                let sasl = sasl_service::SaslService { auth: Arc::clone(auth), metrics: Arc::clone(metrics) };
-                tokio::spawn(sasl_service::serve(bound, Arc::new(sasl), stopping.clone()))
+            "sasl" => tokio::spawn(sasl_service::serve(bound, new_sasl_service(running), stopping.clone())),
+            "quota_policy" => {
+                tokio::spawn(listener::serve_mtas(bound, stopping.clone(), move |stream, _| {
+                    quota_policy::serve_connection(stream, Arc::clone(&node))
+                }))
             }
-            "quota_policy" => tokio::spawn(listener::serve_mtas(bound, stopping.clone(), move |stream| {
-                quota_policy::serve_connection(stream, Arc::clone(&node))
-            })),
             _ => tokio::spawn(listener::serve(
                 bound,
-                protocols::protocol(name, config, standby),
+                protocols::protocol(name, config, &running.services.standby),
                 has_proxy_header,
                 Arc::clone(&front),
             )),

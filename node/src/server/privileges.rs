@@ -58,6 +58,10 @@ pub fn look_up(setting: &str) -> Result<RunAs> {
 }
 
 impl RunAs {
+    pub fn has_uid(self, uid: u32) -> bool {
+        self.uid.as_raw() == uid
+    }
+
     /// Makes this user the owner of a directory that is empty and owned by root, as a newly created one is.
     pub fn chown_if_new(self, directory: &Path) -> Result<()> {
         let fs = DiskFs::new();

@@ -29,6 +29,8 @@ pub(super) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStora
         cache_fs: cache_fs(&config.node.state_dir, &encoding)?,
         encoding,
         bucket: bucket(config, keys).map_err(Misconfigured::of)?,
+        adoption: config.mail.adopt,
+        attachment_dir: config.mail.attachment_dir.clone(),
         deletes_missing_homes: config.mail.missing_home == config::MissingHome::Delete,
         prefers_objects: config.mail.format == config::MailFormat::Objects,
         retention: config.retention.0.clone(),

@@ -48,6 +48,11 @@ section! {
         /// Only they may connect to a listener that has proxy_protocol = true, or name a client's address with
         /// XCLIENT or ID.
         trusted_networks: Vec<Network> = Vec::new(),
+        /// Networks of the MTAs that may use listen.sasl besides this host. They send passwords in plain text.
+        sasl_networks: Vec<Network> = Vec::new(),
+        /// The values of the field host that mean this site. A user who has proxy_maybe and another host
+        /// cannot log in.
+        local_hosts: Vec<String> = Vec::new(),
         /// Whether an IMAP client may use UNAUTHENTICATE to log in again on the same connection. Turn it off
         /// behind a proxy that checks logins. It is never offered to trusted_networks.
         unauthenticate: bool = true,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use auth::Scheme;
-use auth::passdb::SecretText;
+use auth::passdb::{PasswdFilesOptions, SecretText};
 use auth::scheme::StoredPassword;
 use auth::variables::Template;
 
@@ -19,6 +19,9 @@ section! {
         driver: Driver = Driver::PasswdFile,
         /// passwd-file: the file, in Dovecot's syntax: user:{SCHEME}hash:uid:gid::home::extra. lua: the script.
         path: Option<PathBuf> = None,
+        /// passwd-file: instead of path, a file for each domain (%d) or service (%s), as in
+        /// "/etc/domains/%d/passwd". A name without a domain belongs to its file's domain.
+        path_pattern: Option<String> = None,
         /// The scheme of hashes without a {SCHEME} prefix. Defaults to CRYPT, which detects the
         /// algorithm from the hash.
         default_scheme: Option<String> = None,
@@ -28,6 +31,8 @@ section! {
         users: Option<Vec<String>> = None,
         /// If `true`, the users of this passdb may log in as any user, but not as themselves.
         master: Option<bool> = None,
+        /// With master: if `true`, they cannot log in as a user whom the other passdbs refuse, as with nologin.
+        check_user: Option<bool> = None,
         /// If `true`, the users of this passdb cannot log in, whatever the other passdbs say.
         deny: Option<bool> = None,
         /// If `true`, a login that this passdb rejects is tried against the next one.
@@ -37,6 +42,8 @@ section! {
         /// The mechanisms whose logins this passdb checks. By default, "oauth2" checks tokens, and the
         /// others check passwords.
         mechanisms: Option<Vec<Mechanism>> = None,
+        /// The names that this database is asked for, such as ["*@example.org", "!admin@*"]. By default, all.
+        username_filter: Option<Vec<String>> = None,
         /// Rewrites the name for this database only. "%n" drops the domain.
         username_format: Option<String> = None,
         /// Fields for users who lack them, such as { home = "/var/vmail/%d/%n" }.
@@ -102,7 +109,8 @@ impl Driver {
     /// The keys that this driver uses, besides those that all drivers have.
     pub(crate) fn keys(self) -> &'static [&'static str] {
         match self {
-            Self::PasswdFile | Self::Lua => &["path", "default_scheme"],
+            Self::PasswdFile => &["path", "path_pattern", "default_scheme"],
+            Self::Lua => &["path", "default_scheme"],
             Self::Static => &["password", "users"],
             Self::Pam => &["service"],
             Self::Passwd => &[],
@@ -138,6 +146,8 @@ pub(super) fn check(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
     let is_userdb = path.starts_with("auth.userdb");
     let is_general = |key: &str| match key {
         "deny" | "continue_on_failure" | "mechanisms" | "unchecked_app_passwords" => !is_userdb,
+        "check_user" => entry.master == Some(true),
+        "username_filter" => true,
         "settings" => !matches!(entry.driver, Driver::PasswdFile | Driver::Static),
         _ => ["driver", "master", "username_format", "default_fields", "override_fields"].contains(&key),
     };
@@ -166,7 +176,10 @@ pub(super) fn check(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
         }
     }
 
-    if needed.contains(&"path") && entry.path.is_none() && !reader.has_error(&format!("{path}.driver")) {
+    if let Some(pattern) = &entry.path_pattern {
+        check_pattern(entry, pattern, &format!("{path}.path_pattern"), reader);
+    } else if needed.contains(&"path") && entry.path.is_none() && !reader.has_error(&format!("{path}.driver"))
+    {
         reader.complain_at(&format!("{path}.path"), format!("{} needs path = \"...\"", entry.driver.name()));
     }
     if entry.default_scheme.as_ref().is_some_and(|name| Scheme::from_name(name).is_none()) {
@@ -201,5 +214,25 @@ pub(super) fn check(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
                 }
             }
         }
+    }
+}
+
+fn check_pattern(entry: &PassdbEntry, pattern: &str, place: &str, reader: &mut Reader<'_>) {
+    if entry.path.is_some() || entry.username_format.is_some() {
+        reader.complain_at(place, "this key excludes path and username_format; remove them");
+    }
+    if PasswdFilesOptions::new(pattern, Scheme::Crypt).is_none() {
+        reader.complain_at(place, "write an absolute path whose only variables are %d and %s");
+    }
+}
+
+impl PassdbEntry {
+    pub(crate) fn scheme(&self) -> Scheme {
+        self.default_scheme.as_deref().and_then(Scheme::from_name).unwrap_or(Scheme::Crypt)
+    }
+
+    /// The files of `path_pattern`.
+    pub fn passwd_files(&self) -> Option<PasswdFilesOptions> {
+        PasswdFilesOptions::new(self.path_pattern.as_deref()?, self.scheme())
     }
 }

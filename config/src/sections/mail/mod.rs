@@ -14,7 +14,8 @@ use crate::check::{are_nested, check_duration};
 use crate::file::Reader;
 use crate::location::MailLocation;
 use crate::section::{Tables, section};
-use crate::value::{Compression, Durability, MailFormat, MissingHome, Value};
+use crate::user_path::UserPath;
+use crate::value::{Adoption, Compression, Durability, MailFormat, MissingHome, Value};
 
 pub use mailbox::Mailbox;
 pub use objects::Objects;
@@ -39,12 +40,17 @@ section! {
         /// With "objects", old mail moves to [mail.objects] instead.
         alternative: Option<Alternative> = None,
         /// Dovecot's mail_location, needed only if existing stores are not in the default places. Supports
-        /// LAYOUT= and ALT=, as in "mdbox:~/store:ALT=/old/%d/%n". It applies to accounts that have a store
+        /// LAYOUT=, ALT=, INDEX=, CONTROL= and LISTINDEX=, as in "mdbox:~/store:ALT=/old/%d/%n". It applies to accounts that have a store
         /// at that location and have never had mail in another store.
         /// For mbox files, write "mbox:~/mail:INBOX=/var/mail/%u".
         location: Option<MailLocation> = None,
         /// Whether a new account's Maildir is created at location too, instead of in its home.
         create_at_location: bool = false,
+        /// Dovecot's mail_attachment_dir, for the mdbox and sdbox stores that have attachments there.
+        attachment_dir: Option<UserPath> = None,
+        /// With "automatic", another server's store is adopted when its account is first used. With "manual", it
+        /// is left alone until `roost adopt`, and its user's logins and mail are deferred.
+        adopt: Adoption = Adoption::Automatic,
         /// With "fsync", an acknowledged change is on stable storage. With "relaxed", it may be lost if the
         /// machine crashes.
         durability: Durability = Durability::Fsync,

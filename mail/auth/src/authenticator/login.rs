@@ -6,6 +6,8 @@
 
 use std::time::Instant;
 
+use model::user::UserName;
+
 use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits, record};
 use crate::mechanism::{Mechanism, Password};
 use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable, refusal};
@@ -79,6 +81,11 @@ impl Authenticator {
             }
             Some(_) => "the user has another password".to_owned(),
         })
+    }
+
+    /// The passdb's entry for an IMAP login from this host, if it gives one without a password.
+    pub async fn login_entry(&self, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
+        self.credentials(&Lookup::imap_probe(user)).await
     }
 
     pub(super) fn split_names<'a>(&self, name: &'a str) -> LoginNames<'a> {
@@ -211,6 +218,13 @@ impl Authenticator {
                 })
                 .await?
             {
+                return Ok(LoginOutcome::Disabled);
+            }
+        }
+
+        if lookup.login_user.is_some() {
+            let login = lookup.clone();
+            if self.resolve(move |users| users.bars_master(&login)).await? {
                 return Ok(LoginOutcome::Disabled);
             }
         }

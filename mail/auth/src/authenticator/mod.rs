@@ -33,7 +33,7 @@ use crate::app_password::FetchPasswords;
 use crate::mechanism::Mechanism;
 use crate::passdb::{
     AccountStorage, DatabaseRules, ExternalOptions, ListedUser, Lookup, Network, PassdbEntry,
-    PasswdFileOptions, StaticPassdbOptions, Unavailable, UserRange, UserSource,
+    PasswdFileOptions, PasswdFilesOptions, StaticPassdbOptions, Unavailable, UserRange, UserSource,
 };
 use crate::penalty::PenaltyOptions;
 use crate::scheme::{self, Scheme, SchemeError, StoredPassword};
@@ -118,6 +118,7 @@ pub fn fresh_secret() -> [u8; 32] {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PassdbOptions {
     PasswdFile(PasswdFileOptions),
+    PasswdFiles(PasswdFilesOptions),
     Static(StaticPassdbOptions),
     External(ExternalOptions),
     StaticUserdb { allow_all_users: bool },

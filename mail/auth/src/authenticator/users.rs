@@ -11,7 +11,7 @@ use nfs_compat::Fs;
 use super::{OpenSource, Options, PassdbOptions, StartError};
 use crate::passdb::{
     AccountStorage, Database, DatabaseRules, ExternalDatabase, ListedUser, Lookup, Passdb, PassdbEntry,
-    PasswdFile, StaticPassdb, StaticUserdb, Unavailable, UserRange, check_populated,
+    PasswdFile, PasswdFiles, StaticPassdb, StaticUserdb, Unavailable, UserRange, check_populated, refusal,
 };
 
 /// How many `user=` fields are followed for one name.
@@ -40,6 +40,9 @@ impl UserResolver {
             let driver: Arc<dyn Passdb> = match driver {
                 PassdbOptions::PasswdFile(file) => {
                     Arc::new(PasswdFile::new(file.clone(), realm.as_deref(), fs.clone(), storage.clone()))
+                }
+                PassdbOptions::PasswdFiles(files) => {
+                    Arc::new(PasswdFiles::new(files.clone(), realm.clone(), fs.clone(), storage.clone()))
                 }
                 PassdbOptions::External(source) => Arc::new(ExternalDatabase {
                     source: open_source(source).map_err(StartError::External)?,
@@ -123,6 +126,19 @@ impl UserResolver {
             was_outdated |= database.refresh(lookup)?;
         }
         Ok(was_outdated)
+    }
+
+    /// Whether `check_user` keeps a master user from logging in as the user that the login names.
+    pub(super) fn bars_master(&self, login: &Lookup) -> Result<bool, Unavailable> {
+        let is_checked = self.masters.iter().any(|master| master.rules.check_user);
+        let Some(user) = login.login_user.as_ref().filter(|_| is_checked) else { return Ok(false) };
+
+        let mut own = login.about(user).without_password();
+        own.login_user = None;
+        Ok(match self.credentials(&own, 0).0? {
+            Some(entry) => entry.nologin || refusal(&entry).is_some(),
+            None => self.passdbs.iter().all(|passdb| passdb.driver.finds_all_users()),
+        })
     }
 
     /// Whether a deny database has this name, in any spelling that the passdbs take for the same.
@@ -222,6 +238,7 @@ impl UserResolver {
             for listed in &page {
                 let holder = claims.iter().find_map(|holders| holders.get(&listed.account));
                 if holder.is_none_or(|holder| *holder == listed.user)
+                    && userdb.is_asked_for(&listed.user)
                     && self
                         .home_owner(userdb, &listed.user)?
                         .is_none_or(|founder| founder.user == listed.user)

@@ -12,13 +12,17 @@ use crate::scheme::{Scheme, SchemeError, StoredPassword};
 use crate::variables::Template;
 
 /// The restrictions that Roost enforces.
-const ENFORCED: [&str; 5] = ["allow_nets", "allow_real_nets", "nologin", "fail", "noauthenticate"];
+const ENFORCED: [&str; 6] =
+    ["allow_nets", "allow_real_nets", "nologin", "fail", "noauthenticate", "proxy_maybe"];
 /// An unknown field that contains one of these words is treated as a restriction.
 const RESTRICTING: [&str; 8] =
     ["allow_", "deny", "disable", "nologin", "noauth", "fail", "delay_until", "proxy"];
 /// The other known fields. These may also have the prefix `userdb_`.
-const OTHERS: [&str; 14] = [
+const OTHERS: [&str; 17] = [
     "sieve",
+    "mail_driver",
+    "quota_storage_size",
+    "quota_message_count",
     "mail_path",
     "nopassword",
     "nodelay",
@@ -46,9 +50,22 @@ pub(super) fn parse(bytes: &[u8]) -> BTreeMap<String, String> {
     bytes.split(u8::is_ascii_whitespace).filter_map(pair).collect()
 }
 
-pub(super) fn is_known(key: &str) -> bool {
+/// Whether Roost uses a field, or knows that it needs not.
+pub fn is_known_field(key: &str) -> bool {
     let bare = key.strip_prefix("userdb_").unwrap_or(key);
-    is_restriction(key) || OTHERS.contains(&bare) || bare.starts_with("quota_rule")
+    is_restriction(key)
+        || OTHERS.contains(&bare)
+        || bare.starts_with("quota_rule")
+        || autoexpunge_mailbox(key).is_some()
+}
+
+/// The mailbox in a field such as `namespace/inbox/mailbox/Trash/autoexpunge`, which Dovecot 2.4 also takes without
+/// the namespace.
+pub fn autoexpunge_mailbox(key: &str) -> Option<&str> {
+    let path = key.strip_prefix("userdb_").unwrap_or(key);
+    let path = path.strip_suffix("/autoexpunge").or_else(|| path.strip_suffix("/mailbox_autoexpunge"))?;
+    path.strip_prefix("mailbox/")
+        .or_else(|| Some(path.strip_prefix("namespace/")?.split_once("/mailbox/")?.1))
 }
 
 pub(super) fn is_restriction(key: &str) -> bool {
@@ -69,8 +86,8 @@ pub(super) fn check_restrictions(
     entry: &PassdbEntry,
     columns: impl Iterator<Item = String>,
 ) -> Result<(), String> {
-    let is_unknown =
-        |key: &&String| is_restriction(key) && !ENFORCED.contains(&key.as_str()) && is_set(entry, key);
+    let is_enforced = |key: &str| ENFORCED.contains(&key) || (key == "host" && is_set(entry, "proxy_maybe"));
+    let is_unknown = |key: &&String| is_restriction(key) && !is_enforced(key) && is_set(entry, key);
     if let Some(key) = entry.extra.keys().find(is_unknown) {
         return Err(format!("Roost cannot obey the field {key:?}"));
     }
@@ -81,6 +98,19 @@ pub(super) fn check_restrictions(
         }
     }
     Ok(())
+}
+
+/// Obeys `proxy_maybe`: a user whose `host` is another server may not log in here.
+pub(super) fn refuse_other_host(entry: &mut PassdbEntry, local_hosts: &[String]) {
+    let Some(host) = entry.extra.get("host").filter(|_| is_set(entry, "proxy_maybe")) else { return };
+    if host.is_empty() || local_hosts.iter().any(|local| local.eq_ignore_ascii_case(host)) {
+        return;
+    }
+
+    entry.refusal = Some(format!("the user's host {host:?} is not in auth.local_hosts"));
+    entry.password = Secret::Never;
+    // This is what the field means for another host, and [`refusal`] finds it.
+    entry.extra.insert("proxy".to_owned(), "yes".to_owned());
 }
 
 /// Fills the entry in from its extra fields and its `home` column.
@@ -124,7 +154,9 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
 
     let networks = |key: &str| {
         let parse = |list: &String| {
-            Network::parse_list(list).ok_or_else(|| format!("{key} is not a list of networks"))
+            // Some panels put a `note=...` into the list. It admits nobody.
+            let networks: Vec<&str> = list.split(',').filter(|part| !part.contains('=')).collect();
+            Network::parse_list(&networks.join(",")).ok_or_else(|| format!("{key} is not a list of networks"))
         };
         entry.extra.get(key).map(parse).transpose()
     };
@@ -162,6 +194,11 @@ fn home_of(template: &str, user: &str) -> Result<Option<PathBuf>, String> {
         return Err(format!("the home {text:?} is not an absolute path"));
     }
     Ok(Some(path))
+}
+
+/// Whether the entry has a restriction that Roost cannot enforce, and that therefore forbids any login.
+pub fn has_unenforced_restriction(entry: &PassdbEntry) -> bool {
+    check_restrictions(entry, std::iter::empty()).is_err()
 }
 
 /// Why the entry's fields forbid any login.

@@ -9,6 +9,7 @@ mod lookup;
 mod name;
 mod net;
 mod passwd_file;
+mod passwd_files;
 mod rules;
 mod static_userdb;
 
@@ -19,14 +20,16 @@ use std::sync::Arc;
 
 pub(crate) use external::ExternalDatabase;
 pub use external::{ExternalDriver, ExternalOptions, SecretText, UserFields, UserRow, UserSource};
-pub use fields::decode_text;
 pub(crate) use fields::refusal;
+pub use fields::{autoexpunge_mailbox, decode_text, has_unenforced_restriction, is_known_field};
 pub use fixed::{StaticPassdb, StaticPassdbOptions};
 pub use listing::{ListedUser, UserRange};
 pub use lookup::{Lookup, LookupPurpose};
 pub(crate) use name::plainer_spellings;
 pub use net::Network;
 pub use passwd_file::{PasswdAudit, PasswdFile, PasswdFileOptions};
+pub(crate) use passwd_files::PasswdFiles;
+pub use passwd_files::PasswdFilesOptions;
 pub(crate) use rules::Database;
 pub use rules::DatabaseRules;
 pub(crate) use static_userdb::StaticUserdb;

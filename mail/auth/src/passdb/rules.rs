@@ -18,6 +18,12 @@ pub struct DatabaseRules {
     pub continue_on_failure: bool,
     /// If true, app passwords work even if this database cannot show whether their user is locked.
     pub unchecked_app_passwords: bool,
+    /// If true, a master user of this database cannot log in as a user who may not log in.
+    pub check_user: bool,
+    /// Patterns of the names that this database is asked for. One that starts with `!` excludes names.
+    pub username_filter: Vec<String>,
+    /// The values of the field `host` that mean this site.
+    pub local_hosts: Vec<String>,
     /// Rewrites the name for this database only.
     pub username_format: Option<Template>,
     pub default_fields: UserFields,
@@ -51,11 +57,24 @@ impl Database {
     }
 
     pub(crate) fn query(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
+        if !self.is_asked_for(&lookup.user) {
+            return Ok(None);
+        }
+
         let entry = match &self.rules.username_format {
             Some(format) => self.query_formatted(format, lookup)?,
             None => self.driver.query(lookup)?,
         };
         entry.map(|entry| self.with_fields(entry)).transpose()
+    }
+
+    pub(crate) fn is_asked_for(&self, user: &UserName) -> bool {
+        let patterns = self.rules.username_filter.iter();
+        let matches = |pattern: &str| model::wildcard::matches(&pattern.to_lowercase(), user.as_str());
+        let mut wanted = patterns.clone().filter(|pattern| !pattern.starts_with('!')).peekable();
+
+        (wanted.peek().is_none() || wanted.any(|pattern| matches(pattern)))
+            && !patterns.filter_map(|pattern| pattern.strip_prefix('!')).any(matches)
     }
 
     /// See [`Passdb::refresh`].
@@ -102,8 +121,14 @@ impl Database {
         }))
     }
 
-    /// Applies the default and the overriding fields.
-    pub(crate) fn with_fields(&self, mut entry: PassdbEntry) -> Result<PassdbEntry, Unavailable> {
+    /// Applies the default and the overriding fields, and the restrictions that depend on the configuration.
+    pub(crate) fn with_fields(&self, entry: PassdbEntry) -> Result<PassdbEntry, Unavailable> {
+        let mut entry = self.with_static_fields(entry)?;
+        fields::refuse_other_host(&mut entry, &self.rules.local_hosts);
+        Ok(entry)
+    }
+
+    fn with_static_fields(&self, mut entry: PassdbEntry) -> Result<PassdbEntry, Unavailable> {
         let DatabaseRules { default_fields, override_fields, .. } = &self.rules;
         if default_fields.is_empty() && override_fields.is_empty() {
             return Ok(entry);

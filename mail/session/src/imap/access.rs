@@ -132,6 +132,13 @@ impl Imap {
             return Err(no(Code::Cannot, "The owner of a mailbox always has all rights in it"));
         }
 
+        let is_for_all = matches!(identifier.subject, AclSubject::Anyone | AclSubject::Authenticated);
+        let grants_rights =
+            !identifier.is_negative && !matches!(change, RightsUpdate::Remove) && !rights.is_empty();
+        if is_for_all && grants_rights && !self.options.allows_anyone {
+            return Err(no(Code::NoPerm, "This server does not allow sharing with all users"));
+        }
+
         let grants = vec![Grant { identifier: identifier.to_string(), change, rights }];
         let request = Request::Change(Change::Grant { mailbox: mailbox.clone(), grants });
         self.request_account(request, OnReply::Granted { mailbox, identifier, done })

@@ -108,6 +108,8 @@ pub struct Options {
     pub literal_bytes_max: usize,
     /// Failed logins after which the connection is closed.
     pub login_failures_max: u32,
+    /// Whether SETACL can grant rights to all users.
+    pub allows_anyone: bool,
     /// This site's ID, if accounts are replicated to other sites.
     pub site: Option<SiteId>,
     /// The wire format of mailbox names. ENABLE can switch the encoding to UTF-8.

@@ -3,11 +3,12 @@
 //! Messages are numbered in UID order, unless a legacy server used another order. Deleted messages keep their
 //! numbers (RFC 1939 §5).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use account::snapshot::legacy_metadata::LegacyMetadata;
 use account::{MailboxView, MessageView};
-use model::{EntryId, MailboxId};
+use model::{EntryId, MailboxId, Uid};
 
 #[derive(Default)]
 pub(super) struct Maildrop {
@@ -17,6 +18,8 @@ pub(super) struct Maildrop {
     ranks: Option<Vec<u32>>,
     /// Bitmap of deleted messages in POP3 order. Empty until the first DELE.
     deleted: Vec<u64>,
+    /// The numbers of the messages that get `\Seen` at QUIT.
+    retrieved: BTreeSet<u32>,
     count_deleted: u32,
     octets: u64,
     octets_deleted: u64,
@@ -92,7 +95,20 @@ impl Maildrop {
         runs
     }
 
+    pub(super) fn note_retrieved(&mut self, number: u32) {
+        self.retrieved.insert(number);
+    }
+
+    /// The UIDs of the retrieved messages that are not deleted, in ascending order.
+    pub(super) fn retrieved(&self) -> Vec<Uid> {
+        let messages = self.retrieved.iter().filter_map(|number| self.message(*number).ok());
+        let mut uids: Vec<Uid> = messages.map(|message| message.uid).collect();
+        uids.sort_unstable();
+        uids
+    }
+
     pub(super) fn reset(&mut self) {
+        self.retrieved.clear();
         self.deleted = Vec::new();
         self.count_deleted = 0;
         self.octets_deleted = 0;

@@ -50,6 +50,8 @@ pub struct Options {
     pub uidl_format: String,
     /// Whether to allow only one POP3 session per account (RFC 1939 §4).
     pub lock: bool,
+    /// Whether QUIT sets `\Seen` on the messages that RETR has sent.
+    pub sets_seen: bool,
     /// Sends NUL as 0x80, because Outlook hangs on NUL.
     pub replaces_nuls: bool,
     /// Adds the empty line to a message that ends within its header.
@@ -108,6 +110,8 @@ enum State {
     Observing(Ticket),
     Listing(Listing),
     Sending(Box<Retrieval>),
+    /// After QUIT, waiting for `\Seen` to be set.
+    SettingSeen(Ticket),
     /// The UPDATE state (RFC 1939 §6): waiting for the expunge after QUIT.
     Updating(Ticket),
 }
@@ -204,7 +208,8 @@ impl Pop3 {
             | State::HandingOver(_)
             | State::Challenged(_)
             | State::Locking(..)
-            | State::Observing(_) => true,
+            | State::Observing(_)
+            | State::SettingSeen(_) => true,
             State::Listing(_) | State::Sending(_) | State::StartingTls => false,
             // The outcome of the expunge is unknown, so `-ERR` could be wrong.
             State::Updating(_) => false,
@@ -231,6 +236,7 @@ impl Pop3 {
             | State::StartingTls
             | State::Locking(..)
             | State::Observing(_)
+            | State::SettingSeen(_)
             | State::Updating(_) => false,
         }
     }
@@ -325,14 +331,31 @@ impl Pop3 {
                 self.ok_marked(format!("Maildrop has {count} messages ({octets} octets)"));
             }
             Command::Capa => self.capabilities(),
-            Command::Quit => self.update(),
+            Command::Quit => self.quit(),
             Command::User(_) | Command::Pass(_) | Command::Auth(_) | Command::Stls => {
                 self.bad_command("You are logged in already.");
             }
         }
     }
 
-    /// Handles QUIT after login: expunges all marked messages in one request.
+    fn quit(&mut self) {
+        let uids = self.maildrop.retrieved();
+        let Some(mailbox) = self.maildrop.mailbox().filter(|_| !uids.is_empty()) else {
+            return self.update();
+        };
+
+        let edit = api::EditFlags {
+            mailbox: mailbox.into(),
+            uids,
+            edit: api::FlagEdit::Add,
+            flags: vec![model::Flag::System(model::SystemFlag::Seen)],
+            unchanged_since: None,
+        };
+        let request = api::Request::Change(api::Change::EditFlags(edit));
+        self.state = State::SettingSeen(self.out.request(BackendRequest::Account(request)));
+    }
+
+    /// Expunges all marked messages in one request.
     fn update(&mut self) {
         let marked = self.maildrop.deleted();
         let mailbox = match self.maildrop.mailbox() {
@@ -373,6 +396,7 @@ impl Pop3 {
             | State::HandingOver(pending)
             | State::Locking(pending, _)
             | State::Observing(pending)
+            | State::SettingSeen(pending)
             | State::Updating(pending) => Some(*pending),
             State::Sending(sending) => sending.pending_ticket(),
             State::Commands | State::Challenged(_) | State::StartingTls | State::Listing(_) => None,
@@ -402,6 +426,8 @@ impl Pop3 {
             (State::Sending(sending), BackendReply::Read(ReadReply::Octets(octets))) => {
                 self.on_octets(sending, octets)
             }
+            // The client has its mail, whether or not the flags could be set.
+            (State::SettingSeen(_), BackendReply::Account(_)) => self.update(),
             (State::Updating(_), BackendReply::Account(outcome)) => self.updated(outcome),
             (_, _) => self.close(CloseReason::Failed("unexpected backend reply".to_owned())),
         }
@@ -485,6 +511,7 @@ impl Session for Pop3 {
             | State::Observing(_)
             | State::Listing(_)
             | State::Sending(_)
+            | State::SettingSeen(_)
             | State::Updating(_) => None,
         }
     }
@@ -515,7 +542,7 @@ impl Session for Pop3 {
             State::StartingTls => "STLS",
             State::Listing(listing) => listing.command(),
             State::Sending(sending) => sending.command(),
-            State::Updating(_) => "QUIT",
+            State::SettingSeen(_) | State::Updating(_) => "QUIT",
         };
         SessionActivity { user: self.user.clone(), command, mailbox: None }
     }

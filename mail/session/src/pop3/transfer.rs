@@ -137,6 +137,10 @@ impl Pop3 {
             Ok(message) => message.wire_size,
             Err(missing) => return self.err(None, missing),
         };
+        if self.options.sets_seen && lines.is_none() {
+            self.maildrop.note_retrieved(number);
+        }
+
         self.state = State::Sending(Box::new(Retrieval {
             number,
             offset: 0,

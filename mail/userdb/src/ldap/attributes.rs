@@ -41,8 +41,13 @@ impl AttributeMap {
             Ok(FieldMapping { value: super::template(key, &value)?, attribute, field })
         };
 
+        // These steer Dovecot's replicator, often with variables that Roost lacks.
+        let is_unused = |item: &str| {
+            let field = item.split('=').nth(1).unwrap_or_default().trim().trim_start_matches("userdb_");
+            ["noreplicate", "mail_replica"].contains(&field)
+        };
         text.split(',')
-            .filter(|item| !item.trim().is_empty())
+            .filter(|item| !item.trim().is_empty() && !is_unused(item))
             .map(mapping)
             .collect::<Result<_, _>>()
             .map(Self)

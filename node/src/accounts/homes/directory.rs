@@ -218,7 +218,7 @@ impl AccountStorage for AccountDirectory {
 
     fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)> {
         let home = self.homes.home_of(&entry.user, &entry.account, entry.home.as_deref()).ok()?;
-        let location = AccountLocation { home, mail: entry.mail.clone(), sieve: None };
+        let location = AccountLocation { home, mail: entry.mail.clone(), ..AccountLocation::default() };
         let root = location
             .configured_store(self.location.as_ref(), entry.user.as_str())
             .ok()?

@@ -9,7 +9,7 @@
 use account::{Owner, Request, Scan, Setup, Snapshot};
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
-use store::dovecot::{Location, ScriptPaths};
+use store::dovecot::Location;
 use store::location::ConfiguredLocation;
 use store::paths::Home;
 
@@ -27,6 +27,7 @@ impl Account {
         let state = self.home_state(&home)?;
         let is_new = state == HomeState::New;
         let entry = self.checked_entry(&home, state)?;
+        let foreign = if is_new { self.store_to_adopt()? } else { None };
         if state != HomeState::Used {
             self.rollback_check.known.exceed_uid_validity(entry.record.uid_validity);
         }
@@ -50,23 +51,12 @@ impl Account {
         }
 
         home.check_mounted(fs)?;
+        // A deleted user's indexes and lists outlive the store, and are not for the name's next user.
+        if let Some(store) = foreign.filter(|_| entry.applied == 0) {
+            self.attach_side_files(&store, &home)?;
+        }
         self.record_placement(entry, &home, state)?;
         Ok(home)
-    }
-
-    /// Where the previous server kept the user's Sieve scripts, if not in the default places.
-    pub(in crate::accounts) fn script_paths(&self) -> Option<ScriptPaths> {
-        let configured = self.shared.personal_scripts.as_ref();
-        let own = self.location.sieve.as_ref().and_then(|text| {
-            let parsed = config::PersonalScripts::parse(text, configured);
-            parsed.inspect_err(|why| tracing::warn!(user = self.user, "ignoring the field sieve: {why}")).ok()
-        });
-        let scripts = own.as_ref().or(configured)?;
-        let home = &self.location.home;
-        Some(ScriptPaths {
-            directory: scripts.directory.expand(home, &self.user)?,
-            active: scripts.active.expand(home, &self.user)?,
-        })
     }
 
     fn configured_location(&self) -> Result<Option<ConfiguredLocation>, AccountError> {

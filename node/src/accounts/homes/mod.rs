@@ -4,6 +4,7 @@ mod alternative;
 pub mod caches;
 pub mod directory;
 pub mod files;
+pub mod foreign_store;
 pub mod journal_scan;
 mod last_version;
 mod linked_store;
@@ -14,15 +15,18 @@ mod placement;
 pub(super) mod presence;
 pub(crate) mod relocation;
 pub(crate) mod resolve;
-mod spelled_paths;
+pub mod side_files;
+pub(crate) mod spelled_paths;
 pub mod storage;
 
+use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 use auth::{UserName, UserRecord};
-use config::{MailFormat, MailLayout, MailLocation, UserPath};
+use config::{MailFormat, MailLayout, MailLocation, PersonalScripts, UserPath};
 use model::user::account_id;
-use store::dovecot::{Layout, MboxStore, StoreKind};
+use store::dovecot::{Layout, MboxStore, ScriptPaths, StoreKind};
 use store::location::ConfiguredLocation;
 
 /// Resolves homes from `mail.root` and the validated `mail.account_dir` pattern.
@@ -33,13 +37,15 @@ pub struct Homes {
 }
 
 /// An account's location according to the user database.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccountLocation {
     pub home: PathBuf,
     /// The user's own mail location, which overrides `mail.location`.
     pub mail: Option<String>,
     /// The user's own script location, which overrides `sieve.personal`.
     pub sieve: Option<String>,
+    /// The user's own periods, which override those of `[[mail.mailbox]]`.
+    pub autoexpunge: BTreeMap<String, Duration>,
 }
 
 /// Why a user's home or mail location cannot be resolved.
@@ -75,6 +81,7 @@ impl Homes {
             home: self.home(record)?,
             mail: record.mail.clone(),
             sieve: record.extra.get("userdb_sieve").or(record.extra.get("sieve")).cloned(),
+            autoexpunge: super::own_autoexpunge::of_fields(&record.extra),
         })
     }
 
@@ -119,6 +126,12 @@ impl Homes {
         Ok(other.join(parts.filter(|part| *part != Component::RootDir).collect::<PathBuf>()))
     }
 
+    /// The default home for a name as a database spells it. As in Dovecot, a name without a domain has no such level.
+    pub(crate) fn spelled_home(&self, name: &str) -> Option<PathBuf> {
+        let key = UserName::parse(name, None).ok()?;
+        Some(self.root.join(self.expand(name, &key).trim_start_matches('/')))
+    }
+
     /// Expands `mail.account_dir` for `name`, which is a spelling of `key`.
     fn expand(&self, name: &str, key: &UserName) -> String {
         let (local, domain) = name.split_once('@').unwrap_or((name, ""));
@@ -150,6 +163,19 @@ impl AccountLocation {
             inbox: location.mbox_inbox?.expand(&self.home, user),
             root: location.root.expand(&self.home, user)?,
             local_to_unix: crate::time::local_to_unix,
+        })
+    }
+
+    /// Where the previous server kept the user's Sieve scripts, if not in the default places.
+    pub fn script_paths(&self, configured: Option<&PersonalScripts>, user: &str) -> Option<ScriptPaths> {
+        let own = self.sieve.as_ref().and_then(|text| {
+            let parsed = PersonalScripts::parse(text, configured);
+            parsed.inspect_err(|why| tracing::warn!(user, "ignoring the field sieve: {why}")).ok()
+        });
+        let scripts = own.as_ref().or(configured)?;
+        Some(ScriptPaths {
+            directory: scripts.directory.expand(&self.home, user)?,
+            active: scripts.active.expand(&self.home, user)?,
         })
     }
 

@@ -135,7 +135,7 @@ impl Resolver<'_> {
     fn place(&self, user: &PassdbEntry) -> Option<Place> {
         let AccountDirectory { homes, location: default, .. } = self.directory;
         let home = homes.home_of(&user.user, &user.account, user.home.as_deref()).ok()?;
-        let location = AccountLocation { home, mail: user.mail.clone(), sieve: None };
+        let location = AccountLocation { home, mail: user.mail.clone(), ..AccountLocation::default() };
         let configured = location.configured_store(default.as_ref(), user.user.as_str()).ok()?;
 
         let inbox = location.mbox(default.as_ref(), user.user.as_str()).and_then(|mbox| mbox.inbox);

@@ -24,7 +24,7 @@ impl AccountDirectory {
         let location = entry.mail.as_deref().or(self.location.as_ref().map(MailLocation::text));
         let mail = location.and_then(|text| respelled(text, entry.user.as_str(), name));
         let mut spelled = PassdbEntry {
-            home: home.clone().or_else(|| self.spelled_default_home(name)),
+            home: home.clone().or_else(|| self.homes.spelled_home(name)),
             mail: mail.or_else(|| entry.mail.clone()),
             ..entry.clone()
         };
@@ -98,16 +98,10 @@ impl AccountDirectory {
         }
         read(&self.absolute(path)).map_err(|error| Unavailable(error.to_string()))
     }
-
-    /// As in Dovecot, a name without a domain has no such level.
-    fn spelled_default_home(&self, name: &str) -> Option<PathBuf> {
-        let key = auth::UserName::parse(name, None).ok()?;
-        Some(self.homes.root().join(self.homes.expand(name, &key).trim_start_matches('/')))
-    }
 }
 
 /// A mail location with `name` for its variables, if that differs from the one for `user`.
-fn respelled(location: &str, user: &str, name: &str) -> Option<String> {
+pub(crate) fn respelled(location: &str, user: &str, name: &str) -> Option<String> {
     let template =
         Template::of_user(&location.replace("%h", "~").replace("%Lh", "~").replace("%{home}", "~"))?;
     let expand =

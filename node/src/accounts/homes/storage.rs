@@ -20,6 +20,8 @@ pub struct SiteStorage {
     pub bucket: Option<Arc<objects::SiteBucket>>,
     pub prefers_objects: bool,
     pub deletes_missing_homes: bool,
+    pub adoption: config::Adoption,
+    pub attachment_dir: Option<config::UserPath>,
     pub retention: Vec<config::Retention>,
     /// Has a file for each legal hold, so that holds can be listed without opening all accounts. The journal decides.
     pub holds: PathBuf,

@@ -120,20 +120,14 @@ impl ChangeArgs {
 
 fn list_text(entries: &[AclEntry]) -> String {
     let rows: Vec<_> =
-        entries.iter().map(|entry| [entry.id.clone(), signed_rights(entry).join(" ")]).collect();
+        entries.iter().map(|entry| [entry.id.clone(), entry.signed_rights().join(" ")]).collect();
     table(["ID", "RIGHTS"], &rows)
 }
 
 fn entry_text(entry: &AclEntry) -> String {
-    format!("{}: {}\n", entry.id, words_or(&signed_rights(entry), "not in the list any more"))
+    format!("{}: {}\n", entry.id, words_or(&entry.signed_rights(), "not in the list any more"))
 }
 
 fn words_or(words: &[String], if_empty: &str) -> String {
     if words.is_empty() { if_empty.to_owned() } else { words.join(" ") }
-}
-
-/// The names of the rights, with `-` before the negative ones.
-pub(crate) fn signed_rights(entry: &AclEntry) -> Vec<String> {
-    let negative = entry.taken_away.iter().map(|right| format!("-{right}"));
-    entry.rights.iter().cloned().chain(negative).collect()
 }

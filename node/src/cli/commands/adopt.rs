@@ -9,6 +9,7 @@ use std::time::Duration;
 use account::handle::AccountHandle;
 use auth::UserRecord;
 use clap::Args;
+use config::MailLocation;
 use nfs_compat::{DiskFs, EntryKind, Fs};
 use serde_json::json;
 use store::dovecot::{self, LegacyStore, Location, MaildirQuota, StoreKind};
@@ -16,6 +17,7 @@ use store::location::ConfiguredLocation;
 use store::paths::Home;
 
 use super::dsync;
+use crate::accounts::Account;
 use crate::accounts::homes::AccountLocation;
 use crate::admin::AdminError;
 use crate::cli::Globals;
@@ -29,8 +31,8 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
 /// Serve another server's mail store in place
 ///
-/// A Maildir, mdbox or sdbox in an account's home is adopted automatically at the first login. This command
-/// adopts it now and reports what it contains. The old store is not changed unless `mail.purge_adopted` is
+/// A Maildir, mdbox or sdbox in an account's home is adopted at the first login, unless `mail.adopt` is "manual".
+/// This command adopts it now and reports what it contains. The old store is not changed unless `mail.purge_adopted` is
 /// set. An mbox is copied into the account, as with `roost dsync sync`.
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArgs {
@@ -62,14 +64,24 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
     let place = services.homes.location(&record).map_err(|error| AdminError::usage(error.to_string()))?;
     let configured =
         place.configured_store(context.running.config.mail.location.as_ref(), record.user.as_str());
-    let home = place.home;
+    let home = place.home.clone();
     let configured = configured.map_err(|error| AdminError::usage(error.to_string()))?;
 
     let fs = Arc::clone(&context.running.fs);
     let path = args.path.clone();
-    let place = home.clone();
-    let read = services.threads.run_command(move || inspect_store(&*fs, &place, &path, configured)).await?;
+    let location = context.running.config.mail.location.clone();
+    let user = record.user.clone();
+    let inspect = move || {
+        let fs = with_side_files(fs, &place, location.as_ref(), user.as_str(), configured.as_ref())?;
+        inspect_store(&*fs, &place.home, &path, configured)
+    };
+    let read = services.threads.run_command(inspect).await?;
     let InspectedStore { kind, store, quota, is_served, is_in_place } = read?;
+    let _permitted = if args.dry_run || (kind.is_some() && !is_in_place) {
+        None
+    } else {
+        Some(permit(context, &record).await?)
+    };
     let Some(kind) = kind else { return mbox(context, args, &store).await };
 
     if !args.dry_run && !is_served {
@@ -94,6 +106,30 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
     context.respond(text, value).await
 }
 
+/// Lets the account take its store over, whatever `mail.adopt` says. That lasts while the result is kept.
+async fn permit(context: &Context, record: &UserRecord) -> Result<Arc<Account>, AdminError> {
+    let account = context.running.services.unopened(record).await;
+    let account = account.map_err(|why| AdminError::try_again(why).for_user(record.user.as_str()))?;
+    account.may_adopt.store(true, Ordering::Release);
+    Ok(account)
+}
+
+/// A view of `fs` in which the configured store has its indexes and lists beside the mail.
+fn with_side_files(
+    fs: Arc<dyn Fs>,
+    place: &AccountLocation,
+    location: Option<&MailLocation>,
+    user: &str,
+    configured: Option<&ConfiguredLocation>,
+) -> Result<Arc<dyn Fs>, AdminError> {
+    let is_served = fs.exists(&Home::journal_in(&place.home)).map_err(AdminError::try_again)?;
+    let store = configured.filter(|_| !is_served).map(|configured| configured.find(&*fs)).transpose();
+    let Some(store) = store.map_err(AdminError::try_again)?.flatten() else { return Ok(fs) };
+
+    let files = place.side_files(&*fs, location, user, &store).map_err(AdminError::try_again)?;
+    Ok(Arc::new(files.view(fs)))
+}
+
 /// Performs a dry run without a server. The user database is not consulted: the store or its parent directory
 /// is assumed to be the home.
 pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exit, AdminError> {
@@ -107,12 +143,11 @@ pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exi
 
     let location =
         crate::server::load_config(&globals.config_file()).ok().and_then(|config| config.mail.location);
-    let configured = AccountLocation { home: home.to_owned(), mail: None, sieve: None }
-        .configured_store(location.as_ref(), &args.user)
-        .ok()
-        .flatten();
+    let place = AccountLocation { home: home.to_owned(), ..AccountLocation::default() };
+    let configured = place.configured_store(location.as_ref(), &args.user).ok().flatten();
+    let fs = with_side_files(Arc::new(fs), &place, location.as_ref(), &args.user, configured.as_ref())?;
 
-    let InspectedStore { kind, store, quota, is_served, .. } = inspect_store(&fs, home, &path, configured)?;
+    let InspectedStore { kind, store, quota, is_served, .. } = inspect_store(&*fs, home, &path, configured)?;
     let (text, value) = describe(kind.map_or("mbox", name), &store, quota, true, is_served);
     print_line(if globals.json { format!("{value:#}") } else { text.trim_end().to_owned() });
     Ok(Exit::Ok)

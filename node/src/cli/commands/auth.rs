@@ -1,10 +1,10 @@
-//! `roost auth test` tries a login and explains the result.
+//! `roost auth test|lookup` tries a login, or shows what the user databases say.
 
 use clap::{Args, Subcommand};
 
 use super::lock;
 use crate::admin::AdminError;
-use crate::admin::login::{AcceptedLogin, TestLogin};
+use crate::admin::login::{AcceptedLogin, FoundUsers, LookUpUsers, TestLogin};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 
@@ -12,6 +12,15 @@ use crate::cli::output::Context;
 pub(crate) enum AuthCommand {
     /// Test a user's password; without PASSWORD, prompt for it or read it from standard input
     Test(TestArgs),
+    /// Show a user's home and fields, or list the users that match a pattern
+    Lookup(LookupArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LookupArgs {
+    /// A user, or a pattern such as '*@example.org'
+    #[arg(value_name = "USER")]
+    pattern: String,
 }
 
 #[derive(Debug, Args)]
@@ -32,4 +41,16 @@ pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Adm
         format!("{user} may log in; home {home}; {place}\n")
     };
     context.on_site(TestLogin { user: args.user.clone(), password: password.clone() }, text).await
+}
+
+pub(crate) async fn lookup(context: &Context, args: &LookupArgs) -> Result<Exit, AdminError> {
+    let text = |found: &FoundUsers| {
+        let mut text = String::new();
+        for (user, fields) in &found.users {
+            text += &format!("{user}\n");
+            text.extend(fields.iter().map(|(name, value)| format!("  {name}: {value}\n")));
+        }
+        text
+    };
+    context.on_site(LookUpUsers { pattern: args.pattern.clone() }, text).await
 }

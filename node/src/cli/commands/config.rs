@@ -42,6 +42,15 @@ pub(crate) struct ImportArgs {
     /// Value for node.admin_socket
     #[arg(long, value_name = "PATH")]
     admin_socket: Option<PathBuf>,
+    /// Value for cluster.site; the two servers of a replicator pair need different ones
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
+    /// Value for replication.slot; each site needs its own
+    #[arg(long, value_name = "N")]
+    slot: Option<u8>,
+    /// Value for node.id; each server of a mail tree needs its own
+    #[arg(long, value_name = "ID")]
+    node: Option<u8>,
 }
 
 #[derive(Debug, Args)]
@@ -111,7 +120,14 @@ pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, AdminErro
 }
 
 pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, AdminError> {
-    let imported = config_import::import(&args.file, args.state_dir.as_deref(), args.admin_socket.as_deref());
+    let options = config_import::ImportOptions {
+        state_dir: args.state_dir.clone(),
+        admin_socket: args.admin_socket.clone(),
+        site: args.site.clone(),
+        slot: args.slot,
+        node: args.node,
+    };
+    let imported = config_import::import(&args.file, &options);
     let mut imported = imported.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
     imported.try_connections(|user| match privileges::run_as(Some(user)) {
         Ok(Some(run_as)) => run_as.drop_privileges().map_err(std::io::Error::other),

@@ -50,7 +50,7 @@ pub(crate) enum MailboxCommand {
     /// Delete mailboxes and their messages; `undelete` can restore them within `mail.hold`
     #[command(override_usage = "roost mailbox delete [OPTIONS] <USER> <MAILBOX>...")]
     #[command(mut_arg("words", operands(&["MAILBOX"], "the mailboxes to delete")))]
-    Delete(UserAndOperands),
+    Delete(DeleteArgs),
     /// Restore a deleted mailbox with its messages, UIDs and flags
     ///
     /// `roost mailbox list --deleted` lists the candidates. If several had the same name, the most recently
@@ -63,7 +63,7 @@ pub(crate) enum MailboxCommand {
     /// Rename a mailbox and its children
     #[command(override_usage = "roost mailbox rename [OPTIONS] <USER> <OLD> <NEW>")]
     #[command(mut_arg("words", operands(&["OLD", "NEW"], "the mailbox's old and new names")))]
-    Rename(UserAndOperands),
+    Rename(RenameArgs),
     /// Subscribe to mailboxes
     #[command(override_usage = "roost mailbox subscribe [OPTIONS] <USER> <MAILBOX>...")]
     #[command(mut_arg("words", operands(&["MAILBOX"], "the mailboxes to subscribe to")))]
@@ -103,6 +103,30 @@ pub(crate) struct ListArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    words: UserAndOperands,
+    /// Also delete the mailboxes below them
+    #[arg(long)]
+    recursive: bool,
+    /// Stop at a mailbox that has messages
+    #[arg(long)]
+    require_empty: bool,
+    /// Also unsubscribe from them
+    #[arg(long)]
+    unsubscribe: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RenameArgs {
+    #[command(flatten)]
+    words: UserAndOperands,
+    /// Subscribe to the new name instead of the old one
+    #[arg(long)]
+    subscribe: bool,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     words: UserAndOperands,
@@ -120,9 +144,9 @@ impl MailboxCommand {
             Self::List(args) => &args.words,
             Self::Create(args) => &args.words,
             Self::Status(args)
-            | Self::Delete(args)
+            | Self::Delete(DeleteArgs { words: args, .. })
             | Self::Undelete(args)
-            | Self::Rename(args)
+            | Self::Rename(RenameArgs { words: args, .. })
             | Self::Subscribe(args)
             | Self::Unsubscribe(args) => args,
         }
@@ -157,8 +181,9 @@ pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Ex
             let create = CreateMailboxes { names: parse_names(&words)?, special_use, subscribe };
             run_for_each(context, chosen, &create, |reply| lines(&reply.created, "created")).await
         }
-        MailboxCommand::Delete(_) => {
-            let delete = DeleteMailboxes { names: parse_names(&words)? };
+        MailboxCommand::Delete(DeleteArgs { recursive, require_empty, unsubscribe, .. }) => {
+            let delete =
+                DeleteMailboxes { names: parse_names(&words)?, recursive, require_empty, unsubscribe };
             run_for_each(context, chosen, &delete, |reply| lines(&reply.deleted, "deleted")).await
         }
         MailboxCommand::Subscribe(_) => {
@@ -176,9 +201,9 @@ pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Ex
             };
             run_for_each(context, chosen, &parse_undelete(&words)?, text).await
         }
-        MailboxCommand::Rename(_) => {
+        MailboxCommand::Rename(RenameArgs { subscribe, .. }) => {
             let text = |MailboxRenamed { from, to }: &_| format!("{from} is {to} now");
-            run_for_each(context, chosen, &parse_rename(&words)?, text).await
+            run_for_each(context, chosen, &RenameMailbox { subscribe, ..parse_rename(&words)? }, text).await
         }
     }
 }
@@ -187,7 +212,7 @@ pub(crate) fn parse_rename(words: &[String]) -> Result<RenameMailbox, AdminError
     let [from, to] = words else {
         return Err(AdminError::usage("specify the OLD and NEW mailbox names"));
     };
-    Ok(RenameMailbox { from: parse_name(from)?, to: parse_name(to)? })
+    Ok(RenameMailbox { from: parse_name(from)?, to: parse_name(to)?, subscribe: false })
 }
 
 fn parse_undelete(words: &[String]) -> Result<UndeleteMailbox, AdminError> {

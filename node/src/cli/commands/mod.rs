@@ -33,6 +33,7 @@ pub(crate) mod password;
 pub(crate) mod purge;
 pub(crate) mod pw;
 pub(crate) mod quota;
+pub(crate) mod rehearse;
 pub(crate) mod release;
 pub(crate) mod replication;
 pub(crate) mod restore;

@@ -1,12 +1,26 @@
-//! `doveadm import` adds the mail of a store that matches a query, through `roost dsync`.
+//! `doveadm import` adds the matching mail of a store, through `roost dsync`. `doveadm backup` writes a store, through
+//! `roost release`.
 
 use super::DoveadmCall;
 use crate::admin::AdminError;
+use crate::admin::doveadm::with_local_names;
 use crate::admin::query::ParsedQuery;
 use crate::admin::sync::SyncAccount;
+use crate::cli::client::CommandInput;
 use crate::cli::exit::{Exit, eprint_line};
 
 impl DoveadmCall {
+    pub(super) fn backup(&self, location: &str) -> Result<Exit, AdminError> {
+        let usage = || AdminError::usage("write: backup -u USER FORMAT:/PATH, with a new or empty directory");
+        let (format, path) = location.split_once(':').ok_or_else(usage)?;
+        if !path.starts_with('/') || path.contains(':') || self.is_many() {
+            return Err(usage());
+        }
+
+        let words = ["release", "--to", format, "--", self.users()?, path];
+        self.send(words.map(str::to_owned).into(), CommandInput::Empty, &mut Vec::new())
+    }
+
     pub(super) fn import(&self) -> Result<Exit, AdminError> {
         let usage = || AdminError::usage("write: import [-s] -u USER FORMAT:/PATH PARENT QUERY");
         let [location, parent, query @ ..] = &self.operands[..] else { return Err(usage()) };
@@ -18,7 +32,7 @@ impl DoveadmCall {
         if inbox.is_some_and(|inbox| !std::path::Path::new(inbox).starts_with(path)) {
             return Err(AdminError::usage("omit INBOX=, and import that path with a second command"));
         }
-        let query = self.with_local_names(query);
+        let query = with_local_names(self.names, query);
         ParsedQuery::parse(&query, 0)?;
 
         let parent = self.names.resolve_script_name(parent);

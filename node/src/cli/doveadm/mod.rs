@@ -6,6 +6,7 @@ mod import;
 mod mail;
 mod print;
 mod send;
+mod users;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,10 +25,10 @@ use crate::server::reload::ReloadConfig;
 
 /// Run a doveadm command, for control panels and scripts that were written for Dovecot
 ///
-/// Supported: pw, reload, kick, auth test, quota get|recalc, mailbox list|status|create|delete|rename|
-/// subscribe|unsubscribe, expunge, import, save, purge, force-resync, fts rescan|optimize,
-/// acl get|set|add|remove|delete, and sieve list|get|put|activate|deactivate|delete. A link to roost named
-/// doveadm runs this command.
+/// Supported: pw, reload, log reopen, user, who, kick, auth test, quota get|recalc, mailbox list|status|create|
+/// delete|rename|subscribe|unsubscribe, search, fetch, move, expunge, import, backup, save, purge, index,
+/// force-resync, fts rescan|optimize, acl get|set|add|remove|delete, and sieve list|get|put|activate|deactivate|delete.
+/// `auth cache flush` is accepted if auth.cache is off. A link to roost named doveadm or dsync runs this command.
 #[derive(Debug, Args)]
 pub(crate) struct DoveadmArgs {
     /// The arguments of doveadm, such as: -f flow quota get -u USER
@@ -35,10 +36,12 @@ pub(crate) struct DoveadmArgs {
     arguments: Vec<String>,
 }
 
-const WITH_SUBCOMMAND: [&str; 6] = ["quota", "mailbox", "acl", "sieve", "fts", "auth"];
+const WITH_SUBCOMMAND: [&str; 7] = ["quota", "mailbox", "acl", "sieve", "fts", "auth", "log"];
 
 struct DoveadmCall {
     globals: Globals,
+    /// The node's configuration, or the defaults if it cannot be read.
+    settings: config::Config,
     names: MailboxNaming,
     /// One word, or two separated by a space.
     command: String,
@@ -55,6 +58,11 @@ pub(super) fn run(args: DoveadmArgs, globals: &Globals) -> Result<Exit, AdminErr
         ("kick", [user]) => call.on_site(&KickUser { user: user.clone() }),
         ("auth test", [user]) => call.test_login(user, prompt::password("Password: ")?),
         ("auth test", [user, password]) => call.test_login(user, password.clone()),
+        ("auth cache", [verb, ..]) if verb == "flush" => call.flush_cache(),
+        ("user", [pattern]) => call.user(pattern),
+        ("who", [] | [_]) => call.who(call.operands.first()),
+        // The log goes to standard error, and the audit file is opened for each line.
+        ("log reopen", []) => Ok(Exit::Ok),
         _ => call.mail_command(),
     }
 }
@@ -68,9 +76,13 @@ impl DoveadmCall {
         while let Some(word) = words.pop_front() {
             // The letters that take a value, and the flags. Any other option could change a command's meaning.
             let (valued, flags) = match operands.iter().take(2).map(String::as_str).collect::<Vec<_>>()[..] {
-                [] => ("cf", "Dv"),
+                [] => ("cfou", "Dv"),
+                ["user", ..] => ("f", ""),
+                ["mailbox", "delete"] => ("u", "Aers"),
+                ["backup", ..] => ("ou", "f"),
+                ["index", ..] => ("u", "Aq"),
                 ["pw"] => ("prstu", "lV"),
-                ["mailbox", "list" | "create"] | ["import", ..] => ("u", "As8"),
+                ["mailbox", "list" | "create" | "rename"] | ["import", ..] => ("u", "As8"),
                 ["sieve", "put"] => ("u", "a"),
                 ["save"] => ("mu", ""),
                 ["auth", ..] => ("", ""),
@@ -88,10 +100,13 @@ impl DoveadmCall {
                 ("--socket", _) => globals.socket = words.pop_front().map(Into::into),
                 (_, Some(letter)) if valued.contains(letter) => {
                     let value = if word.len() > 2 { Some(word[2..].to_owned()) } else { words.pop_front() };
-                    options.insert(
-                        letter,
-                        value.ok_or_else(|| AdminError::usage(format!("{word} needs a value")))?,
-                    );
+                    let value = value.ok_or_else(|| AdminError::usage(format!("{word} needs a value")))?;
+                    // Scripts turn plugins off for a backup, which changes nothing here.
+                    if letter == 'o' && !(value.starts_with("plugin/") && value.ends_with('=')) {
+                        return Err(AdminError::usage("-o can only empty a plugin's setting"));
+                    }
+                    let names_field = letter == 'f' && !operands.is_empty();
+                    options.insert(if names_field { users::FIELD } else { letter }, value);
                 }
                 (_, Some(_)) if word[1..].chars().all(|letter| flags.contains(letter)) => {
                     options.extend(word[1..].chars().map(|letter| (letter, String::new())))
@@ -109,13 +124,20 @@ impl DoveadmCall {
             1
         };
         let command = operands.drain(..length.min(operands.len())).collect::<Vec<_>>().join(" ");
-        let names =
-            load_config(&globals.config_file()).map(|config| protocols::names(&config)).unwrap_or_default();
-        Ok(Self { globals, names, command, options, operands })
+        let settings = load_config(&globals.config_file()).unwrap_or_default();
+        Ok(Self { globals, names: protocols::names(&settings), settings, command, options, operands })
     }
 
     fn option(&self, letter: char) -> Option<&str> {
         self.options.get(&letter).map(String::as_str)
+    }
+
+    fn flush_cache(&self) -> Result<Exit, AdminError> {
+        if !load_config(&self.globals.config_file()).is_ok_and(|config| config.auth.cache.is_zero()) {
+            return Err(self.unsupported());
+        }
+        print_line("0 cache entries flushed");
+        Ok(Exit::Ok)
     }
 
     fn test_login(&self, user: &str, password: String) -> Result<Exit, AdminError> {

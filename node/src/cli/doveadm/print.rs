@@ -1,21 +1,29 @@
 //! doveadm's output formats: table, flow, tab, pager and json.
 
-use serde_json::{Map, Value};
+use std::io::Write as _;
 
+use super::DoveadmCall;
 use crate::admin::AdminError;
-
-/// A column's JSON key and title.
-pub(super) type Column<'a> = (&'a str, &'a str);
+use crate::admin::doveadm::{Column, to_json};
 
 /// The columns that the flow format prints without their titles.
 const UNTITLED: [&str; 4] = ["username", "mailbox", "script", "active"];
 const RIGHT_ALIGNED: [&str; 3] = ["value", "limit", "percent"];
 
-pub(super) fn render(
-    format: &str,
-    columns: &[Column<'_>],
-    rows: &[Vec<String>],
-) -> Result<String, AdminError> {
+impl DoveadmCall {
+    /// Prints the rows in the format of `-f`, or else in `format`.
+    pub(super) fn print(
+        &self,
+        format: &str,
+        columns: &[Column<'_>],
+        rows: &[Vec<String>],
+    ) -> Result<(), AdminError> {
+        let text = render(self.option('f').unwrap_or(format), columns, rows)?;
+        Ok(std::io::stdout().write_all(text.as_bytes())?)
+    }
+}
+
+fn render(format: &str, columns: &[Column<'_>], rows: &[Vec<String>]) -> Result<String, AdminError> {
     let titles: Vec<String> = columns.iter().map(|(_, title)| (*title).to_owned()).collect();
     let all = || std::iter::once(&titles).chain(rows);
     let widths: Vec<usize> =
@@ -34,20 +42,13 @@ pub(super) fn render(
         };
         row.iter().zip(columns).zip(&widths).map(cell).collect::<Vec<_>>().join(separator) + "\n"
     };
-    let object = |row: &Vec<String>| {
-        columns
-            .iter()
-            .zip(row)
-            .map(|((key, _), text)| ((*key).to_owned(), text.as_str().into()))
-            .collect::<Map<_, _>>()
-    };
 
     Ok(match format {
         "table" => all().map(|row| line(row, " ")).collect(),
         "tab" => all().map(|row| line(row, "\t")).collect(),
         "flow" => rows.iter().map(|row| line(row, " ")).collect(),
         "pager" => rows.iter().map(|row| line(row, "\n")).collect::<Vec<_>>().join("\x0c\n"),
-        "json" => rows.iter().map(object).collect::<Value>().to_string(),
+        "json" => to_json(columns, rows).to_string(),
         _ => return Err(AdminError::usage("-f takes table, flow, tab, pager or json")),
     })
 }

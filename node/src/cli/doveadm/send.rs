@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::DoveadmCall;
+use crate::admin::doveadm::with_local_names;
+use crate::admin::quota::RecalcQuota;
 use crate::admin::scripts::ListScripts;
 use crate::admin::users::is_pattern;
 use crate::admin::{AccountOperation, AdminError, SiteOperation, wire};
@@ -16,7 +18,7 @@ pub(super) struct UserReplies<R> {
 }
 
 impl DoveadmCall {
-    fn users(&self) -> Result<&str, AdminError> {
+    pub(super) fn users(&self) -> Result<&str, AdminError> {
         self.option('u')
             .or(self.option('A').map(|_| "*"))
             .ok_or_else(|| AdminError::usage("specify -u USER or -A"))
@@ -28,6 +30,33 @@ impl DoveadmCall {
 
     pub(super) fn on_site(&self, operation: &impl SiteOperation) -> Result<Exit, AdminError> {
         self.send(wire::for_site(operation), CommandInput::Empty, &mut Vec::new())
+    }
+
+    /// The reply of a site's operation. `None` if it failed, which the node has reported.
+    pub(super) fn ask<O>(&self, operation: &O) -> Result<(Exit, Option<O::Reply>), AdminError>
+    where
+        O: SiteOperation<Reply: serde::de::DeserializeOwned>,
+    {
+        let mut output = Vec::new();
+        let exit = self.send(wire::for_site(operation), CommandInput::Empty, &mut output)?;
+        Ok((exit, if output.is_empty() { None } else { Some(wire::decode(&output)?) }))
+    }
+
+    /// Runs a command whose output is doveadm's already, and can be too long to collect.
+    pub(super) fn relay(&self, command: &[&str], operands: &[String]) -> Result<Exit, AdminError> {
+        let mut arguments: Vec<String> = command.iter().map(|word| (*word).to_owned()).collect();
+        arguments.extend([format!("--user={}", self.users()?), "--".to_owned()]);
+        arguments.extend(with_local_names(self.names, operands));
+        self.send(arguments, CommandInput::Empty, &mut std::io::stdout())
+    }
+
+    /// Roost indexes whole accounts. Without a text index, it only looks for new files.
+    pub(super) fn index(&self) -> Result<Exit, AdminError> {
+        if self.settings.search.engine == config::SearchEngine::None {
+            return Ok(self.for_users(&RecalcQuota)?.exit);
+        }
+        let arguments = vec!["index".to_owned(), "text".to_owned(), format!("--user={}", self.users()?)];
+        self.send(arguments, CommandInput::Empty, &mut Vec::new())
     }
 
     /// Runs an operation that reads standard input.
@@ -81,11 +110,11 @@ impl DoveadmCall {
         Ok(UserReplies { exit, by_user })
     }
 
-    fn send(
+    pub(super) fn send(
         &self,
         arguments: Vec<String>,
         input: CommandInput,
-        output: &mut Vec<u8>,
+        output: &mut dyn std::io::Write,
     ) -> Result<Exit, AdminError> {
         client::send(&client::socket(&self.globals)?, arguments, input, output)
     }

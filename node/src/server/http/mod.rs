@@ -1,9 +1,10 @@
-//! The HTTP server on `listen.admin_http`: metrics, health checks, the dashboard and the management API.
+//! The HTTP server on `listen.admin_http`: metrics, health checks, the dashboard, the management API and doveadm's.
 
 pub mod access;
 mod api;
 mod backup_routes;
 mod dashboard;
+mod doveadm;
 mod listener;
 mod openapi;
 mod parameters;
@@ -47,6 +48,7 @@ pub(super) fn routes(startup: Startup, tokens: &Arc<Tokens>) -> Router {
         .route("/healthz", get("ok\n"))
         .route("/readyz", get(ready));
     access::guard(pages.with_state(startup.clone()), Arc::clone(tokens))
+        .merge(doveadm::routes(startup.clone(), Arc::clone(tokens)))
         .nest(api::PREFIX, api::routes(startup, Arc::clone(tokens)))
 }
 

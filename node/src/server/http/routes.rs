@@ -92,8 +92,9 @@ fn account_routes() -> Vec<ApiRoute> {
             .account(|NoParameters {}| Ok(RecalcQuota)),
         get("/accounts/{user}/mailboxes", "List the mailboxes").handler(GetMailboxStatus::COMMAND, mailboxes),
         post("/accounts/{user}/mailboxes", "Create and subscribe to a mailbox").account(create_mailbox),
-        delete("/accounts/{user}/mailboxes/{name}", "Delete a mailbox")
-            .account(|OneMailbox { name }| Ok(DeleteMailboxes { names: vec![parse_name(&name)?] })),
+        delete("/accounts/{user}/mailboxes/{name}", "Delete a mailbox").account(|OneMailbox { name }| {
+            Ok(DeleteMailboxes { names: vec![parse_name(&name)?], ..Default::default() })
+        }),
         post("/accounts/{user}/mailboxes/{name}/rename", "Rename a mailbox").account(rename_mailbox),
         post("/accounts/{user}/undelete-mailbox", "Restore a deleted mailbox")
             .account(|OneMailbox { name }| Ok(UndeleteMailbox { wanted: name, new_name: None })),
@@ -221,7 +222,7 @@ struct RenameParameters {
 }
 
 fn rename_mailbox(given: RenameParameters) -> Result<RenameMailbox, AdminError> {
-    Ok(RenameMailbox { from: parse_name(&given.name)?, to: parse_name(&given.new_name)? })
+    Ok(RenameMailbox { from: parse_name(&given.name)?, to: parse_name(&given.new_name)?, subscribe: false })
 }
 
 async fn passwords(call: ApiCall, paging: Paging) -> Result<Page<PasswordEntry>, AdminError> {

@@ -5,6 +5,7 @@ mod accounts;
 mod acl;
 mod catalog_loss;
 mod departed_users;
+mod doveadm_api;
 mod help;
 mod messages;
 mod quota;

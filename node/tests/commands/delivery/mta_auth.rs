@@ -3,12 +3,40 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::fixtures::node::{ADA, Node};
+use crate::fixtures::node::{ADA, CliOutput, Node, has_root};
 use crate::fixtures::old_server::has_tool;
 
 fn node() -> Node {
     let listen = "sasl = [\"unix:run/sasl\"]\n".to_owned();
     Node::start_with(Path::new("mail"), &[String::new(), listen, String::new()])
+}
+
+#[test]
+fn another_host_must_be_in_the_named_networks() {
+    if !has_root() {
+        return;
+    }
+    let mut node = node();
+    node.stop();
+    node.edit_config("unix:run/sasl", "0.0.0.0:12345");
+    node.edit_config("[auth]\n", "[auth]\nsasl_networks = [\"192.0.2.1\"]\n");
+    let addresses = "ip link set lo up && ip address add 192.0.2.1 dev lo && ip address add 192.0.2.2 dev lo";
+    node.start_again_under(Command::new("unshare").args([
+        "--net",
+        "sh",
+        "-c",
+        &format!("{addresses} && exec \"$@\""),
+        "sh",
+    ]));
+
+    // A connection to one of the namespace's addresses also comes from that address.
+    for (address, is_served) in [("127.0.0.1", true), ("192.0.2.1", true), ("192.0.2.2", false)] {
+        let read = format!("head -1 < /dev/tcp/{address}/12345");
+        let output = Command::new("nsenter")
+            .args(["--net", "-t", &node.pid().to_string(), "bash", "-c", &read])
+            .output();
+        assert_eq!(CliOutput::from(output.unwrap()).ok().starts_with("VERSION"), is_served, "{address}");
+    }
 }
 
 #[test]

@@ -17,7 +17,11 @@ const CALLS: &str = "quota recalc -u ADA; quota get -u ADA; -f flow quota get -A
     expunge -u ADA all; expunge -u ADA mailbox INBOX; expunge -A mailbox INBOX savedbefore 30d; \
     mailbox unsubscribe -u ADA A.B; mailbox delete -u ADA A.B; sieve list -u ADA; sieve get -u ADA main; \
     sieve get -u ADA missing; purge -A; force-resync -u ADA *; pw -s SHA256 -p -x; pw -t {PLAIN}x -p x; \
-    pw -t {PLAIN}x -p y";
+    pw -t {PLAIN}x -p y; user *; user -f home ADA; user -f home unknown; log reopen; auth cache flush; \
+    index -u ADA INBOX; expunge -u ADA mailbox Junk sentbefore 30d; -f flow fetch -u ADA size.virtual mailbox INBOX; \
+    mailbox create -s -u ADA C C.D; move -u ADA C.D mailbox INBOX header subject one; mailbox delete -e -u ADA C.D; \
+    mailbox rename -s -u ADA C.D C.E; mailbox list -s -u ADA; mailbox status -u ADA messages C.E; \
+    move -u ADA INBOX mailbox C.E all; move -u ADA INBOX all; move -u ADA Missing mailbox INBOX all; mailbox delete -r -s -e -u ADA C; mailbox list -s -u ADA";
 
 #[test]
 fn the_output_and_the_exit_codes_are_those_of_doveadm() {
@@ -54,6 +58,15 @@ fn the_output_and_the_exit_codes_are_those_of_doveadm() {
         0
     );
     assert_eq!(site.node.inbox_subjects(ADA), ["one", "restored"]);
+    assert_eq!(call(link, "search -u ADA subject restored").1.len(), 1);
+
+    let backup = format!("mdbox:{}", site.node.path("vmail/copy").display());
+    assert_eq!(call(link, &format!("-o plugin/quota= backup -u ADA {backup}")).0, 0);
+    assert_eq!(call(link, &format!("import -u {GRACE} {backup}  all")).0, 0);
+    assert_eq!(site.node.inbox_subjects(GRACE), ["one", "restored"]);
+
+    let _session = site.session();
+    assert!(call(link, "who ADA").1[0].starts_with("ada@example.org 1 imap"));
 }
 
 #[test]

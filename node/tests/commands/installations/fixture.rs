@@ -53,6 +53,8 @@ impl Installation {
             client.request(command);
         }
         let before = site.view();
+        site.import("dovecot.conf");
+        site.rehearse(&[ADA]).ok();
         site.switch(unsupported);
         assert_eq!(site.view(), before);
         site.filters_mail(2);
@@ -125,6 +127,42 @@ impl Installation {
         command
     }
 
+    /// Writes `roost.toml`.
+    pub(super) fn import(&self, file: &str) -> CliOutput {
+        let path = |name: &str| self.node.path(name).display().to_string();
+        let words = [
+            "config",
+            "import",
+            &path(file),
+            "--state-dir",
+            &path("state2"),
+            "--admin-socket",
+            &path("run/admin"),
+        ];
+        let imported = run(&words, b"");
+        self.node.write("roost.toml", &imported.stdout);
+        imported
+    }
+
+    pub(super) fn rehearse(&self, users: &[&str]) -> CliOutput {
+        let path = |name: &str| self.node.path(name).display().to_string();
+        let mount = format!("mount --rbind {} /usr", usr(self.is_2_4));
+        self.node.write(
+            "bin/doveadm",
+            &format!("#!/bin/sh\nexec unshare --mount sh -c '{mount} && exec doveadm \"$@\"' sh \"$@\""),
+        );
+
+        let words = [
+            "rehearse",
+            &path("dovecot.conf"),
+            "--config",
+            &path("roost.toml"),
+            "--doveadm",
+            &path("bin/doveadm"),
+        ];
+        run(&[&words, users].concat(), b"")
+    }
+
     /// Also checks that the output of `doveconf -nP` gives the same settings as the files.
     pub(super) fn switch(&mut self, unsupported: &[&str]) {
         self.dovecot = None;
@@ -137,18 +175,7 @@ impl Installation {
             .ok(),
         );
         let [one, other] = ["doveconf", "dovecot.conf"].map(|file| {
-            let imported = run(
-                &[
-                    "config",
-                    "import",
-                    &path(file),
-                    "--state-dir",
-                    &path("state2"),
-                    "--admin-socket",
-                    &path("run/admin"),
-                ],
-                b"",
-            );
+            let imported = self.import(file);
             let lines: Vec<&str> =
                 imported.stderr.lines().filter(|line| line.starts_with("not supported")).collect();
             assert!(
@@ -158,7 +185,6 @@ impl Installation {
                 imported.stdout
             );
             assert_eq!(imported.code, i32::from(!unsupported.is_empty()), "{imported:?}");
-            self.node.write("roost.toml", &imported.stdout);
             let shown = run(&["config", "show", &path("roost.toml")], b"").ok();
             shown
                 .split(['\n', ',', '[', ']', '"'])

@@ -3,6 +3,8 @@
 mod doveadm;
 mod fixture;
 mod office;
+mod rehearsal;
+mod separate_directories;
 
 use testkit::databases::DatabaseProcess;
 use testkit::socket::Endpoint;
@@ -44,7 +46,8 @@ fn docker_mailserver() {
 #[ignore = "soak: it starts a database and Dovecot"]
 fn iredmail() {
     let Some(database) = DatabaseProcess::mariadb() else { return };
-    let Some(site) = Installation::switched(include_str!("iredmail.txt"), Some(&database), &[]) else {
+    let Some(site) = Installation::switched(include_str!("iredmail.txt"), Some(&database), &["master user"])
+    else {
         return;
     };
     database.sql("DELETE FROM last_login");

@@ -8,4 +8,5 @@ mod dsync_tls;
 pub(crate) mod killed;
 pub(crate) mod legacy_stores;
 pub(crate) mod release;
+mod replicator_pair;
 mod round_trip;

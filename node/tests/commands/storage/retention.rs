@@ -73,6 +73,21 @@ fn a_rename_does_not_end_a_retention_period() {
 }
 
 #[test]
+fn a_users_field_turns_autoexpunge_off() {
+    let mut node = Node::start();
+    let field = "userdb_namespace/inbox/mailbox/INBOX/autoexpunge=0";
+    node.set_users(format!("{ADA}:{{PLAIN}}secret::::::\n{GRACE}:{{PLAIN}}hopper::::::{field}\n"));
+    node.restart_adding("[[mail.mailbox]]\nname = \"INBOX\"\nautoexpunge = \"1s\"");
+
+    node.save(GRACE, "INBOX", "Subject: kept\r\n\r\n");
+    for _ in 0..2 {
+        node.save(ADA, "INBOX", "Subject: old\r\n\r\n");
+        eventually("the message expires", || (node.count_in("INBOX") == 0).then_some(()));
+        assert_eq!(node.inbox_subjects(GRACE), ["kept"]);
+    }
+}
+
+#[test]
 fn autoexpunge_hides_mail_that_a_retention_rule_keeps() {
     let mut node = Node::start();
     node.restart_adding("[[mail.mailbox]]\nname = \"inbox\"\nautoexpunge = \"1s\"\n[[retention]]\nusers = [\" ADA@*\"]\nkeep = \"30y\"");

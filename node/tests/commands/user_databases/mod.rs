@@ -4,6 +4,7 @@ mod access;
 mod app_passwords;
 mod chains;
 mod connections;
+mod dovecot_rules;
 mod ldap;
 mod masters;
 mod names;

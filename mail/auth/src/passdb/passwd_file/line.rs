@@ -90,7 +90,7 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
             parsed.unusable += 1;
             entry.refusal = Some(reason);
         }
-        for key in entry.extra.keys().filter(|key| !fields::is_known(key)) {
+        for key in entry.extra.keys().filter(|key| !fields::is_known_field(key)) {
             if unknown.insert(key.clone()) {
                 parsed
                     .warnings

@@ -117,6 +117,7 @@ pub(crate) fn options() -> Options {
         line_bytes_max: 64 << 10,
         literal_bytes_max: 64 << 10,
         login_failures_max: 10,
+        allows_anyone: true,
         site: None,
         names: MailboxNaming::default(),
         sharing: None,

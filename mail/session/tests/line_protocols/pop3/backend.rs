@@ -51,6 +51,7 @@ pub(crate) fn options() -> Options {
         ends_headers: false,
         uidl_format: "%08Xu%08Xv".to_owned(),
         lock: true,
+        sets_seen: false,
         login_failures_max: 10,
     }
 }

@@ -5,10 +5,13 @@
 //! - An unknown variable is an error when the text is parsed. It never expands to nothing.
 //! - A value is never scanned for further variables.
 
+mod filter;
+
 use std::collections::BTreeMap;
 
 use crate::UserName;
 use crate::passdb::Lookup;
+use filter::Filter;
 
 #[derive(Debug, thiserror::Error)]
 #[error("unknown variable at {0:?}: use %u, %n, %d or another documented one, and %% for a percent sign")]
@@ -41,22 +44,6 @@ pub enum VariableSource {
     RemoteAddress,
     /// An attribute of an LDAP entry, by its name in lower case.
     Attribute(String),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Filter {
-    Lower,
-    Upper,
-    /// Puts a backslash before each quote and backslash.
-    Escape,
-    LocalPart,
-    Domain,
-    /// A length of 0 means the rest of the value.
-    Substring {
-        offset: usize,
-        length: usize,
-    },
-    Default(String),
 }
 
 impl Template {
@@ -152,38 +139,46 @@ impl Variable {
 
     /// Applies the modifiers to the value of the source.
     pub fn filtered(&self, value: String) -> String {
-        self.filters.iter().fold(value, |value, filter| filter.apply(value))
+        filter::apply(&self.filters, value)
     }
 
-    /// Parses `[[OFFSET.]LENGTH][L|U|E]`, followed by a letter or by `{NAME | FILTER ...}`.
+    /// Whether the value is a part of a hash, which different users can have in common.
+    pub fn is_short_hash(&self) -> bool {
+        filter::is_short_hash(&self.filters)
+    }
+
+    /// Parses `[[OFFSET.]WIDTH][MODIFIERS]`, followed by a letter, by `{HASH:NAME}` or by `{NAME | FILTER ...}`.
     fn parse(text: &str) -> Option<(Self, &str)> {
-        let (range, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let (cases, rest) = rest.split_at(rest.find(|c| !"LUE".contains(c))?);
+        let (range, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && !".-".contains(c))?);
+        let (modifiers, rest) = rest.split_at(rest.find(|c| !filter::MODIFIERS.contains(c))?);
         let (expression, rest) = match rest.strip_prefix('{') {
             Some(long) => long.split_once('}')?,
             None => rest.split_at_checked(1)?,
         };
 
         let mut words = expression.split('|').map(str::trim);
-        let (source, implied) = Self::named(words.next()?)?;
-        let mut filters =
-            implied.map(Some).into_iter().chain(words.map(Filter::named)).collect::<Option<Vec<_>>>()?;
-        filters.extend(cases.chars().map(|case| match case {
-            'L' => Filter::Lower,
-            'U' => Filter::Upper,
-            _ => Filter::Escape,
-        }));
-        if !range.is_empty() {
-            filters.push(Filter::substring(range.split_once('.').unwrap_or(("0", range)))?);
+        let name = words.next()?;
+        let hashed = name.split_once(':').and_then(|(hash, name)| Some((Filter::digest(hash)?, name)));
+        let (source, implied) = Self::named(hashed.as_ref().map_or(name, |(_, name)| name))?;
+
+        let mut filters: Vec<Filter> = implied.into_iter().collect();
+        filters.extend(hashed.into_iter().flat_map(|(digest, _)| [digest, Filter::Text]));
+        for word in words {
+            filters.extend(Filter::of_call(word)?);
         }
+        filters.extend(Filter::of_modifiers(range, modifiers)?);
         Some((Self { source, filters }, rest))
     }
 
     fn named(name: &str) -> Option<(VariableSource, Option<Filter>)> {
         Some(match name {
-            "u" | "user" => (VariableSource::User, None),
-            "n" | "username" => (VariableSource::User, Some(Filter::LocalPart)),
-            "d" | "domain" => (VariableSource::User, Some(Filter::Domain)),
+            "u" | "user" | "orig_user" | "original_user" => (VariableSource::User, None),
+            "n" | "username" | "orig_username" | "original_username" => {
+                (VariableSource::User, Some(Filter::LocalPart))
+            }
+            "d" | "domain" | "orig_domain" | "original_domain" => {
+                (VariableSource::User, Some(Filter::Domain))
+            }
             "login_user" => (VariableSource::LoginUser, None),
             "login_username" => (VariableSource::LoginUser, Some(Filter::LocalPart)),
             "login_domain" => (VariableSource::LoginUser, Some(Filter::Domain)),
@@ -200,38 +195,6 @@ impl Variable {
                 )
             }
         })
-    }
-}
-
-impl Filter {
-    fn named(text: &str) -> Option<Self> {
-        match text.strip_suffix(')').and_then(|call| call.split_once('(')).unwrap_or((text, "")) {
-            ("lower", "") => Some(Self::Lower),
-            ("upper", "") => Some(Self::Upper),
-            ("username", "") => Some(Self::LocalPart),
-            ("domain", "") => Some(Self::Domain),
-            ("substr", range) => Self::substring(range.split_once(',').unwrap_or((range, "0"))),
-            ("default", value) => Some(Self::Default(value.trim_matches(['\'', '"']).to_owned())),
-            _ => None,
-        }
-    }
-
-    fn substring((offset, length): (&str, &str)) -> Option<Self> {
-        Some(Self::Substring { offset: offset.trim().parse().ok()?, length: length.trim().parse().ok()? })
-    }
-
-    fn apply(&self, value: String) -> String {
-        match self {
-            Self::Lower => value.to_ascii_lowercase(),
-            Self::Upper => value.to_ascii_uppercase(),
-            Self::Escape => value.replace('\\', r"\\").replace('"', "\\\"").replace('\'', "\\'"),
-            Self::LocalPart => value.split('@').next().unwrap_or_default().to_owned(),
-            Self::Domain => value.split_once('@').unwrap_or_default().1.to_owned(),
-            Self::Substring { offset, length: 0 } => value.chars().skip(*offset).collect(),
-            Self::Substring { offset, length } => value.chars().skip(*offset).take(*length).collect(),
-            Self::Default(default) if value.is_empty() => default.clone(),
-            Self::Default(_) => value,
-        }
     }
 }
 
@@ -255,9 +218,44 @@ mod tests {
         }
     }
 
+    /// The expected values are those of Dovecot 2.3.19 and 2.4.1.
+    #[test]
+    fn hashes_and_ranges_are_those_of_dovecot() {
+        for (text, expected) in [
+            ("%2.256Nu %Nu %3.1000Nu %2.256LNu", "45 e3946745 00d 45"),
+            ("%1Mu %2.1Mu %UMu", "5 f af71f37b0ae65a7672e7ef70f9880b12"),
+            ("%Hn %2.256Hn %2Hu", "67a1 a1 1"),
+            ("%-1.1n %-9.2n %1.-2u %05n", "a ad da@example.o 00ada"),
+            ("%Dd %{md5:user}", "example,dc=org 5bfcf2d8e394674550332640d72db509"),
+            ("%{user | md5 | substr(0, 8) % 256 | hex(2)} %{user | sha1 % 256 | hex(2)}", "45 bb"),
+            ("%{user | md5 | hexlify(1)} %{user | md5 | hexlify | substr(2,1)}", "5 f"),
+            (
+                "%{user | md5 | substr(0,2)} %{user | md5 % 1000} %{user | sha256 | hexlify(3)}",
+                "5bfc 673 cfe",
+            ),
+            ("%{user | md5 | substr(0,4) % 7 | hex(3)} %{user | md5 % 65536 | hex(2)}", "001 09"),
+            ("%{user | substr(1, -2)} %{user | reverse}", "da@example.o gro.elpmaxe@ada"),
+            ("%{original_username} %{user | domain | ldap_dn}", "ada example,dc=org"),
+        ] {
+            let template = Template::of_user(text).unwrap();
+            assert_eq!(template.expand(|variable| variable.filtered("ada@example.org".to_owned())), expected);
+        }
+    }
+
     #[test]
     fn unknown_variables_are_refused() {
-        for text in ["%", "%x", "%é", "%{user", "%{user | md5}", "%L", "%1..2n", "%{}"] {
+        for text in [
+            "%",
+            "%x",
+            "%é",
+            "%{user",
+            "%{user | md6}",
+            "%{user | md5 % 0}",
+            "%999.5Nu",
+            "%L",
+            "%1..2n",
+            "%{}",
+        ] {
             assert!(Template::parse(text).is_err(), "{text}");
         }
     }

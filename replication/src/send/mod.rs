@@ -330,10 +330,10 @@ impl StreamSender {
 
             match self.missing(&mut there, &in_flight, had.take()).await? {
                 PeerBacklog::Records(mut records) if !records.is_empty() => {
-                    // The peer may have adopted the same message from its own store. If not, it asks for the body.
-                    let takes_bodies = !there.is_full && !there.is_bodiless;
-                    for outgoing in &mut records {
-                        outgoing.bytes.take_if(|body| !takes_bodies || body.entry.is_imported());
+                    if there.is_full || there.is_bodiless {
+                        for outgoing in &mut records {
+                            outgoing.bytes = None;
+                        }
                     }
                     if !self.is_semi_sync() {
                         relaying

@@ -125,7 +125,14 @@ impl RestoreAccount {
     }
 
     async fn unopened(&self, context: &AdminContext, user: &UserRecord) -> Result<Arc<Account>, AdminError> {
-        let account = context.running.services.unopened(user).await.map_err(AdminError::try_again)?;
+        let services = &context.running.services;
+        let mut account = services.unopened(user).await.map_err(AdminError::try_again)?;
+        if account.is_retired() {
+            // The deletion that came with the backup's catalog is recorded before its handle leaves the registry.
+            drop(services.registry.changing.lock().await);
+            account = services.unopened(user).await.map_err(AdminError::try_again)?;
+        }
+
         if Some(account.generation()) != self.generation {
             return Err(AdminError::try_again(AccountError::Deleted));
         }

@@ -42,7 +42,7 @@ section! {
         /// The mechanisms whose logins this passdb checks. By default, "oauth2" checks tokens, and the
         /// others check passwords.
         mechanisms: Option<Vec<Mechanism>> = None,
-        /// The names that this database is asked for, such as ["*@example.org", "!admin@*"]. By default, all.
+        /// The names that this database is asked for, as patterns such as "*@example.org". "!" excludes. By default, all.
         username_filter: Option<Vec<String>> = None,
         /// Rewrites the name for this database only. "%n" drops the domain.
         username_format: Option<String> = None,

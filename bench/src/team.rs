@@ -32,8 +32,10 @@ pub(crate) fn measure(place: &Path, only: &str, messages: Option<u64>) -> Result
         private_status(place, messages.unwrap_or(MESSAGES).max(10))?;
     }
 
-    println!("\n| Server | CPU of SEARCH BODY for each HTML message, µs |\n|---|--:|");
-    servers::BOTH.into_iter().try_for_each(|kind| html_scan(kind, place))
+    println!("\n| Server | Type | CPU of SEARCH BODY for each newsletter, µs |\n|---|---|--:|");
+    // The same markup as plain text shows what reading it as HTML adds.
+    markup_scan(Kind::Roost, "text/plain", place)?;
+    servers::BOTH.into_iter().try_for_each(|kind| markup_scan(kind, "text/html", place))
 }
 
 fn start(kind: Kind, place: &Path, users: usize) -> Result<Server> {
@@ -138,8 +140,8 @@ fn read_most(server: &Server, number: usize, mailbox: &str, count: u64) -> Resul
 }
 
 /// A newsletter of about 25 KB: a table with inline styles, links and entities.
-fn newsletter(number: u64) -> String {
-    let mut text = format!("Subject: offer {number}\r\nContent-Type: text/html; charset=utf-8\r\n\r\n");
+fn newsletter(number: u64, media_type: &str) -> String {
+    let mut text = format!("Subject: offer {number}\r\nContent-Type: {media_type}; charset=utf-8\r\n\r\n");
     text += "<html><head><style>td { padding: 0 }</style></head><body><table width=\"600\">\r\n";
     for row in 0..HTML_ROWS {
         text += &format!(
@@ -153,9 +155,9 @@ fn newsletter(number: u64) -> String {
     text + "</table></body></html>\r\n"
 }
 
-fn html_scan(kind: Kind, place: &Path) -> Result<()> {
+fn markup_scan(kind: Kind, media_type: &str, place: &Path) -> Result<()> {
     let server = start(kind, place, 1)?;
-    fill(&server, HTML_MESSAGES, newsletter)?;
+    fill(&server, HTML_MESSAGES, |number| newsletter(number, media_type))?;
     let mut imap = login(&server, 0)?;
     run_command(&mut imap, "SELECT INBOX")?;
 
@@ -163,6 +165,6 @@ fn html_scan(kind: Kind, place: &Path) -> Result<()> {
     let mut words = (0..).map(|round| format!("SEARCH BODY missing{round}"));
     let cost = cpu_us(&server, || run_command(&mut imap, &words.next().context("no word")?))?;
     ensure!(cost > 0.0, "the server used no CPU");
-    println!("| {} | {:.0} |", servers::name(kind), cost / HTML_MESSAGES as f64);
+    println!("| {} | {media_type} | {:.0} |", servers::name(kind), cost / HTML_MESSAGES as f64);
     Ok(())
 }

@@ -27,6 +27,7 @@ pub use file::{ConfigError, load};
 pub use listener::Listener;
 pub use location::{MailLayout, MailLocation};
 pub use manual::manual_page;
+pub use options::OWN_UIDS_SETTING;
 pub use options::PAM_SERVICE;
 pub use reference::show;
 pub use scripts::{PersonalScripts, ScriptSource};
@@ -41,7 +42,7 @@ pub use sections::{
 pub use user_path::UserPath;
 pub use value::{
     Adoption, ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability,
-    Endpoint, EventKind, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, MissingHome,
-    NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource, ReplicationMode, ScoreType, SearchEngine,
-    Separator, Service, SiteRole, Size, TlsVersion, VirtualPurpose,
+    Endpoint, EventKind, FileOwner, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism,
+    MissingHome, NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource, ReplicationMode, ScoreType,
+    SearchEngine, Separator, Service, SiteRole, Size, TlsVersion, VirtualPurpose,
 };

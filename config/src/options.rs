@@ -58,6 +58,28 @@ fn file_of(secret: &SecretText) -> Option<&PathBuf> {
     if let SecretText::File(path) = secret { Some(path) } else { None }
 }
 
+/// Tells the drivers for system users that the node can use each user's own home.
+pub const OWN_UIDS_SETTING: &str = "roost_own_uids";
+
+impl crate::Config {
+    /// Builds the options of `auth`. The node stores `decoy_secret` in its state directory.
+    pub fn auth_options(&self, decoy_secret: [u8; 32]) -> auth::Options {
+        let mut options = self.auth.options(decoy_secret);
+        if self.mail.owner == crate::FileOwner::RunAs {
+            return options;
+        }
+
+        for (database, _) in options.passdbs.iter_mut().chain(&mut options.userdbs) {
+            if let PassdbOptions::External(external) = database
+                && matches!(external.driver, ExternalDriver::Pam | ExternalDriver::Passwd)
+            {
+                external.settings.push((OWN_UIDS_SETTING.to_owned(), SecretText::Inline("yes".to_owned())));
+            }
+        }
+        options
+    }
+}
+
 impl Auth {
     pub fn pam_services(&self) -> Vec<String> {
         let entries = self.passdb.iter().filter(|entry| entry.driver == Driver::Pam);
@@ -71,8 +93,7 @@ impl Auth {
             .any(|entry| matches!(entry.driver, Driver::Pam | Driver::Passwd))
     }
 
-    /// Builds the options of `auth`. The node stores `decoy_secret` in its state directory.
-    pub fn options(&self, decoy_secret: [u8; 32]) -> auth::Options {
+    fn options(&self, decoy_secret: [u8; 32]) -> auth::Options {
         use LookupPurpose::{Password, User};
         let passdbs = |is_master, purposes| {
             self.passdb

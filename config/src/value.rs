@@ -416,6 +416,10 @@ choices! {
     Adoption { Automatic = "automatic", Manual = "manual" }
 }
 choices! {
+    /// Whose uid the files of an account have.
+    FileOwner { RunAs = "run_as", Userdb = "userdb" }
+}
+choices! {
     /// What the removal of a home means.
     MissingHome { Offline = "offline", Delete = "delete" }
 }

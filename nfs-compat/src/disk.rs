@@ -19,13 +19,15 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, FallocateFlags, OFlag, fallocate};
+use nix::fcntl::{AT_FDCWD, FallocateFlags, fallocate};
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::statfs::{self, FsType, NFS_SUPER_MAGIC};
 use nix::sys::time::TimeSpec;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
 use crate::cached_stat::{self, FileIdentity, NfsVolumes};
 use crate::group_commit::{GroupCommit, RoundTimeouts};
+use crate::identity;
 use crate::retransmit::{self, HasErrno as _};
 use crate::{DirEntry, EntryKind, Error, ErrorKind, File, Fs, Metadata, Result, Space};
 
@@ -98,22 +100,15 @@ impl DiskFs {
     }
 
     /// Reading old mail would otherwise write each file's inode. Only the file's owner may leave the access time alone.
-    fn open_existing(&self, path: &Path, options: &mut OpenOptions) -> Result<Box<dyn File>> {
-        match self.open_with("open", path, options.custom_flags(OFlag::O_NOATIME.bits())) {
-            Err(error) if error.source.is(Errno::EPERM) => {
-                self.open_with("open", path, options.custom_flags(0))
-            }
+    fn open_existing(&self, path: &Path, access: OFlags) -> Result<Box<dyn File>> {
+        match self.open_with("open", path, access | OFlags::NOATIME) {
+            Err(error) if error.source.is(Errno::EPERM) => self.open_with("open", path, access),
             opened => opened,
         }
     }
 
-    fn open_with(
-        &self,
-        operation: &'static str,
-        path: &Path,
-        options: &OpenOptions,
-    ) -> Result<Box<dyn File>> {
-        let file = with_retries(|| options.open(path)).map_err(|error| Error::new(operation, path, error))?;
+    fn open_with(&self, operation: &'static str, path: &Path, flags: OFlags) -> Result<Box<dyn File>> {
+        let file = with_retries(|| open(path, flags)).map_err(|error| Error::new(operation, path, error))?;
         Ok(Box::new(DiskFile {
             path: path.to_owned(),
             file,
@@ -123,6 +118,19 @@ impl DiskFs {
             poisoned: AtomicBool::new(false),
         }))
     }
+}
+
+/// In a user's own home, a path can be a FIFO, or a link to one of this process's descriptors in `/proc`.
+fn open(path: &Path, flags: OFlags) -> io::Result<fs::File> {
+    let mode = if flags.contains(OFlags::CREATE) { Mode::from_raw_mode(FILE_MODE) } else { Mode::empty() };
+    let flags = flags | OFlags::CLOEXEC;
+    let opened = if identity::is_assumed() {
+        let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY;
+        rustix::fs::openat2(CWD, path, flags, mode, ResolveFlags::NO_MAGICLINKS)
+    } else {
+        rustix::fs::open(path, flags, mode)
+    };
+    Ok(opened?.into())
 }
 
 /// `release` is the kernel version as `uname -r` prints it.
@@ -146,26 +154,30 @@ fn fsync_persists_name(kind: FsType) -> bool {
 
 impl Fs for DiskFs {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.open_existing(path, OpenOptions::new().read(true))
+        self.open_existing(path, OFlags::RDONLY)
     }
 
     fn open_write(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.open_existing(path, OpenOptions::new().read(true).write(true))
+        self.open_existing(path, OFlags::RDWR)
     }
 
     // A lost reply to an exclusive create is indistinguishable from an existing name: both give `Exists`. The
     // caller uses unique names, so it picks another. NFS 4.1 sessions prevent the problem.
     fn create(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.open_with(
-            "create",
-            path,
-            OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE),
-        )
+        self.open_with("create", path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)
     }
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
         let linked = retransmit::linked(with_retries(|| fs::hard_link(from, to)), || same_file(from, to));
         linked.map_err(|error| Error::new("link", to, error))
+    }
+
+    fn symlink(&self, target: &Path, link: &Path) -> Result<()> {
+        std::os::unix::fs::symlink(target, link).map_err(|error| Error::new("link", link, error))
+    }
+
+    fn read_link(&self, link: &Path) -> Result<PathBuf> {
+        with_retries(|| fs::read_link(link)).map_err(|error| Error::new("read the link", link, error))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
@@ -201,7 +213,7 @@ impl Fs for DiskFs {
         if self.filesystem_of(path)? == NFS_SUPER_MAGIC {
             return Ok(());
         }
-        let directory = with_retries(|| OpenOptions::new().read(true).open(path))
+        let directory = with_retries(|| open(path, OFlags::RDONLY))
             .map_err(|error| Error::new("open directory", path, error))?;
         let synced = match self.grouped.as_deref().filter(|scope| scope.covers(path, &directory)) {
             Some(scope) => scope.together.sync(|| directory.sync_all()),
@@ -228,7 +240,7 @@ impl Fs for DiskFs {
         // `fdatasync` would not persist the link, so use `fsync`. A new descriptor is safe, because the
         // kernel reports an earlier write failure to the first sync, regardless of when the file was opened.
         let linked =
-            with_retries(|| fs::File::open(name)).map_err(|error| Error::new("open", name, error))?;
+            with_retries(|| open(name, OFlags::RDONLY)).map_err(|error| Error::new("open", name, error))?;
         linked.sync_all().map_err(|error| Error::new("sync", name, error))
     }
 
@@ -240,9 +252,10 @@ impl Fs for DiskFs {
     fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
         // An NFS client always revalidates a directory on `open`. `stat` may use cached attributes.
         // Without the flag, it first tries to open an uncached directory as a file, which costs a request.
-        let open = || OpenOptions::new().read(true).custom_flags(nix::libc::O_DIRECTORY).open(path);
-        with_retries(|| open()?.metadata().map(|found| metadata(&found)))
-            .map_err(|error| Error::new("look up directory", path, error))
+        with_retries(|| {
+            open(path, OFlags::RDONLY | OFlags::DIRECTORY)?.metadata().map(|found| metadata(&found))
+        })
+        .map_err(|error| Error::new("look up directory", path, error))
     }
 
     fn space(&self, path: &Path) -> Result<Space> {

@@ -59,6 +59,11 @@ impl Error {
         self.kind == ErrorKind::Exists
     }
 
+    /// True if a link failed where a copy can succeed: the file is on another filesystem, or has another owner.
+    pub fn needs_copy(&self) -> bool {
+        self.kind == ErrorKind::NotPermitted || self.source.kind() == std::io::ErrorKind::CrossesDevices
+    }
+
     /// True if freeing space would fix the error.
     pub fn is_full(&self) -> bool {
         matches!(self.kind, ErrorKind::NoSpace | ErrorKind::OverQuota)

@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::{ErrorKind, Result};
+use crate::{Error, ErrorKind, Result};
 
 /// A filesystem with blocking calls that can be shared between threads.
 pub trait Fs: Send + Sync + 'static {
@@ -48,6 +48,16 @@ pub trait Fs: Send + Sync + 'static {
     /// Refreshes this host's cached view of `path`, which may be a minute old, from the file server. This is
     /// best effort: an unsupported step or a missing path is not an error.
     fn revalidate(&self, path: &Path) -> Result<()>;
+
+    /// Creates a symbolic link. Simulated filesystems have none.
+    fn symlink(&self, _target: &Path, link: &Path) -> Result<()> {
+        Err(Error::new("link", link, std::io::ErrorKind::Unsupported.into()))
+    }
+
+    /// The target of a symbolic link.
+    fn read_link(&self, link: &Path) -> Result<PathBuf> {
+        Err(Error::new("read the link", link, std::io::ErrorKind::Unsupported.into()))
+    }
 
     /// Whether the name exists.
     fn exists(&self, path: &Path) -> Result<bool> {

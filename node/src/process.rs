@@ -10,6 +10,7 @@ use nfs_compat::lock::{DirectoryLock, LockMode};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::accounts::homes::owners;
 use crate::budgets::descriptors::{self, FileLimit};
 use crate::edge;
 use crate::frontend::key_files::KeyFiles;
@@ -79,12 +80,15 @@ fn confined_runtime(
     run_as: Option<RunAs>,
     watcher: Option<fn()>,
 ) -> Result<Runtime> {
-    if let Some(run_as) = run_as {
-        run_as.drop_privileges()?;
-    }
-    if config.node.sandbox != Some(false) {
-        crate::integrations::programs::helper::start(config).context("cannot start the program helper")?;
-    }
+    // A program that the node started itself would inherit its restrictions.
+    let needs_helper = config.node.sandbox != Some(false) || owners::first_valid_uid(config).is_some();
+    privileges::become_node(config, run_as, || {
+        if needs_helper {
+            crate::integrations::programs::helper::start(config)
+                .context("cannot start the program helper")?;
+        }
+        Ok(())
+    })?;
 
     let read = |path: &Path| auth::passdb::decode_text(&keys.read(&DiskFs::new(), path).unwrap_or_default());
     crate::sandbox::confine(config, config_file, &read)

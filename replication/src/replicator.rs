@@ -128,6 +128,8 @@ pub struct PeerSite {
     /// space.
     pub(crate) full_ms: AtomicU64,
     pub(crate) up: watch::Sender<bool>,
+    /// True once `up` has been set.
+    pub(crate) was_up: AtomicBool,
     /// True once the first heartbeat has succeeded or failed.
     pub(crate) was_called: AtomicBool,
     /// True if an operator has paused replication with this peer in both directions.
@@ -200,6 +202,7 @@ impl Replicator {
                 full_ms: AtomicU64::new(0),
                 up: watch::Sender::new(false),
                 was_called: AtomicBool::new(false),
+                was_up: AtomicBool::new(false),
                 paused: AtomicBool::new(paused),
                 mode: site.mode,
                 policy: PeerPolicy::new(slot, site),

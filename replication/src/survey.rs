@@ -21,6 +21,7 @@ use crate::replicator::{PeerSite, Replicator};
 use crate::{time, wire};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const ATTEMPTS: u32 = 3;
 /// For this long after its start, a node waits for a peer's first answer. Without one it has to open its accounts.
 const FIRST_CONTACT: Duration = Duration::from_secs(15);
 
@@ -58,10 +59,26 @@ impl Replicator {
 
     /// Asks the peers about those of `accounts` that they are not known to have. Returns the ones that need no stream.
     pub(crate) async fn survey(&self, host: &dyn Host, accounts: &[AccountId]) -> HashSet<AccountId> {
-        let mut entries: Vec<Entry> = accounts.iter().filter_map(|id| settled_entry(host, *id)).collect();
-        entries.retain(|entry| self.lacking_peers(host, entry).next().is_some());
+        let entries: Vec<Entry> = accounts.iter().filter_map(|id| settled_entry(host, *id)).collect();
+        let resets = || self.peers.iter().map(|peer| peer.acked.resets()).sum::<u64>();
+
+        // A late heartbeat can look like a peer's restart, which voids the answers.
+        for _ in 0..ATTEMPTS {
+            let before = resets();
+            self.ask_peers(host, &entries).await;
+            let equal = self.settle_equal(host, &entries);
+            if resets() == before {
+                return equal;
+            }
+        }
+        HashSet::new()
+    }
+
+    async fn ask_peers(&self, host: &dyn Host, entries: &[Entry]) {
+        let is_lacking = |entry: &&Entry| self.lacking_peers(host, entry).next().is_some();
+        let entries: Vec<Entry> = entries.iter().filter(is_lacking).cloned().collect();
         if entries.is_empty() {
-            return HashSet::new();
+            return;
         }
 
         let versions = host.closed_versions(&entries).await.unwrap_or_default();
@@ -75,10 +92,16 @@ impl Replicator {
                 tracing::debug!(site = peer.name, %why, "the survey failed; the accounts will be opened");
             }
         }
+    }
+
+    /// The accounts that all peers are known to have, and that are not due for a comparison.
+    fn settle_equal(&self, host: &dyn Host, entries: &[Entry]) -> HashSet<AccountId> {
+        let is_equal = |entry: &&Entry| {
+            host.last_record(entry.record.id()) > 0 && self.lacking_peers(host, entry).next().is_none()
+        };
 
         let mut equal = HashSet::new();
-        for (entry, _) in closed.iter().filter(|(entry, _)| self.lacking_peers(host, entry).next().is_none())
-        {
+        for entry in entries.iter().filter(is_equal) {
             for peer in &self.peers {
                 peer.acked.settle(generation_id(entry));
             }
@@ -132,7 +155,7 @@ impl Replicator {
 
     async fn is_up_after_first_contact(&self, peer: &PeerSite) -> bool {
         let mut up = peer.up.subscribe();
-        if peer.last_reply_ms.load(Ordering::Relaxed) == 0 && !peer.is_paused() {
+        if !peer.was_up.load(Ordering::Acquire) && !peer.is_paused() {
             let _ = tokio::time::timeout_at((self.began + FIRST_CONTACT).into(), up.wait_for(|up| *up)).await;
         }
         *up.borrow()

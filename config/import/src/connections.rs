@@ -55,7 +55,7 @@ impl Imported {
 
 fn open_all(config: &Config) -> Vec<Database> {
     let mut databases = Vec::new();
-    let auth::Options { passdbs, masters, userdbs, .. } = config.auth.options([0; 32]);
+    let auth::Options { passdbs, masters, userdbs, .. } = config.auth_options([0; 32]);
     for (driver, _) in [passdbs, masters, userdbs].concat() {
         if let PassdbOptions::External(options) = driver
             && let Ok(source) = userdb::open(&options, &read_file, None)

@@ -191,7 +191,7 @@ impl Importer {
         let runtime = tokio::runtime::Runtime::new().ok()?;
         let _context = runtime.enter();
 
-        config.auth.options([0; 32]).userdbs.into_iter().find_map(|(driver, _)| {
+        config.auth_options([0; 32]).userdbs.into_iter().find_map(|(driver, _)| {
             let auth::PassdbOptions::External(options) = driver else { return None };
             let source = userdb::open(&options, &read_file, None).ok()?;
             let fetch = |listed: &Row| {

@@ -185,7 +185,7 @@ impl Importer {
         let errors: Vec<String> = match config::load(text, Path::new("/roost.toml")) {
             Err(errors) => errors.into_iter().map(|error| error.message).collect(),
             Ok(config) => {
-                let auth::Options { passdbs, masters, userdbs, .. } = config.auth.options([0; 32]);
+                let auth::Options { passdbs, masters, userdbs, .. } = config.auth_options([0; 32]);
                 let databases = [passdbs, masters, userdbs].concat().into_iter().filter_map(|(driver, _)| {
                     let auth::PassdbOptions::External(options) = driver else { return None };
                     let name = options.dovecot_file.as_deref().unwrap_or("user database".as_ref()).display();

@@ -24,7 +24,7 @@ impl Trial {
     /// `None` if a database cannot be opened here, which has its own finding or needs a node.
     pub(crate) fn open(config: &Config) -> Option<Self> {
         let open = |source: &_| userdb::open(source, &read_file, None).map_err(Into::into);
-        let options = config.auth.options([0; 32]);
+        let options = config.auth_options([0; 32]);
         let broken_files = broken_files(&options);
         let auth = Authenticator::new(options, Arc::new(DiskFs::new()), Arc::new(NoStorage), &open).ok()?;
         Some(Self { auth, broken_files })

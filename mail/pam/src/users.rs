@@ -19,6 +19,7 @@ static HELPER: OnceLock<Channel> = OnceLock::new();
 
 pub struct SystemUser {
     pub uid: u32,
+    pub gid: u32,
     pub password: String,
     pub home: String,
 }
@@ -35,8 +36,9 @@ pub fn find(name: &str) -> io::Result<Option<SystemUser>> {
     let reply = helper.ask(name)?;
     match reply.split('\0').collect::<Vec<_>>()[..] {
         [UNKNOWN] => Ok(None),
-        [uid, password, home] => Ok(Some(SystemUser {
+        [uid, gid, password, home] => Ok(Some(SystemUser {
             uid: uid.parse().map_err(io::Error::other)?,
+            gid: gid.parse().map_err(io::Error::other)?,
             password: password.to_owned(),
             home: home.to_owned(),
         })),
@@ -47,6 +49,7 @@ pub fn find(name: &str) -> io::Result<Option<SystemUser>> {
 fn find_here(name: &str) -> io::Result<Option<SystemUser>> {
     Ok(User::from_name(name)?.map(|user| SystemUser {
         uid: user.uid.as_raw(),
+        gid: user.gid.as_raw(),
         password: user.passwd.to_string_lossy().into_owned(),
         home: user.dir.to_string_lossy().into_owned(),
     }))
@@ -55,7 +58,7 @@ fn find_here(name: &str) -> io::Result<Option<SystemUser>> {
 pub(crate) fn answer(mut stream: UnixStream) -> io::Result<()> {
     let name = io::read_to_string((&stream).take(REQUEST_BYTES_MAX))?;
     let reply = match find_here(&name) {
-        Ok(Some(SystemUser { uid, password, home })) => format!("{uid}\0{password}\0{home}"),
+        Ok(Some(SystemUser { uid, gid, password, home })) => format!("{uid}\0{gid}\0{password}\0{home}"),
         Ok(None) => UNKNOWN.to_owned(),
         Err(error) => error.to_string(),
     };

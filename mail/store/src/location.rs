@@ -57,17 +57,15 @@ impl ConfiguredLocation {
     }
 
     /// Binds the account at `home` to this store, unless it already uses another. Only the owner may call
-    /// this. `claims` is a directory shared by all accounts.
-    pub fn apply(&self, fs: &dyn Fs, home: &Path, account: AccountId, claims: &Path) -> Result<Home> {
+    /// this.
+    pub fn apply(&self, fs: &dyn Fs, home: &Path, claimant: &Claimant<'_>) -> Result<Home> {
         let before = Home::recognise(fs, home)?;
         let wanted = match before.configured_store() {
             Some(noted) if noted.root == self.root && self.alternative.is_some() => {
                 Some(Location { alternative: self.alternative.clone(), ..noted.clone() })
             }
             None if !before.has_journal(fs)? => match self.find(fs)? {
-                Some(found) if found.root.starts_with(home) || claim(fs, claims, &found.root, account)? => {
-                    Some(found)
-                }
+                Some(found) if found.root.starts_with(home) || claimant.claim(&found.root)? => Some(found),
                 Some(_) | None => None,
             },
             Some(_) | None => None,
@@ -94,35 +92,47 @@ impl ConfiguredLocation {
     }
 
     /// True if this location has a store that the account does not use, but would use if it were created now.
-    pub fn is_unused(&self, fs: &dyn Fs, home: &Home, account: AccountId, claims: &Path) -> Result<bool> {
+    pub fn is_unused(&self, fs: &dyn Fs, home: &Home, claimant: &Claimant<'_>) -> Result<bool> {
         let is_usual =
             ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| home.home().join(name) == self.root);
         if is_usual || home.configured_store().is_some() || self.find(fs)?.is_none() {
             return Ok(false);
         }
-        Ok(self.root.starts_with(home.home()) || claim(fs, claims, &self.root, account)?)
+        Ok(self.root.starts_with(home.home()) || claimant.claim(&self.root)?)
     }
 }
 
-/// Claims the store for `account`. Returns false if another account has it, such as a user with the same
-/// local part or a previous holder of the name.
-pub fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Result<bool> {
-    let name = claim_name(root);
-    let text = format!("{account}\n");
-    fs.create_dir_all(claims)?;
-    let file = claims.join(name.as_str());
-    match publish_new(fs, claims, &name, text.as_bytes()) {
-        Err(error) if error.is_exists() => fs.revalidate(&file)?,
-        published => drop(published?),
-    }
+/// An account that claims stores outside its home.
+pub struct Claimant<'a> {
+    pub account: AccountId,
+    /// The file system of `claims`.
+    pub fs: &'a dyn Fs,
+    /// A directory shared by all accounts.
+    pub claims: &'a Path,
+}
 
-    let is_ours = fs.read(&file, NOTE_BYTES_MAX)? == text.as_bytes();
-    if !is_ours {
-        let store = root.display();
-        let claim = file.display();
-        tracing::warn!(%account, %store, %claim, "mail.location names the store of another account; this account starts without it");
+impl Claimant<'_> {
+    /// Claims the store. Returns false if another account has it, such as a user with the same
+    /// local part or a previous holder of the name.
+    pub fn claim(&self, root: &Path) -> Result<bool> {
+        let Self { account, fs, claims } = *self;
+        let name = claim_name(root);
+        let text = format!("{account}\n");
+        fs.create_dir_all(claims)?;
+        let file = claims.join(name.as_str());
+        match publish_new(fs, claims, &name, text.as_bytes()) {
+            Err(error) if error.is_exists() => fs.revalidate(&file)?,
+            published => drop(published?),
+        }
+
+        let is_ours = fs.read(&file, NOTE_BYTES_MAX)? == text.as_bytes();
+        if !is_ours {
+            let store = root.display();
+            let claim = file.display();
+            tracing::warn!(%account, %store, %claim, "mail.location names the store of another account; this account starts without it");
+        }
+        Ok(is_ours)
     }
-    Ok(is_ours)
 }
 
 /// The name of the file that holds the claim to a store.
@@ -178,12 +188,12 @@ mod tests {
             alternative: None,
         };
         let has_it = |home: &str, account| {
-            let home = configured.apply(
-                &fs,
-                home.as_ref(),
-                AccountId::from_bytes([account; 16]),
-                "/claims".as_ref(),
-            );
+            let claimant = Claimant {
+                account: AccountId::from_bytes([account; 16]),
+                fs: &fs,
+                claims: "/claims".as_ref(),
+            };
+            let home = configured.apply(&fs, home.as_ref(), &claimant);
             home.unwrap().maildir() == root
         };
         assert_eq!(

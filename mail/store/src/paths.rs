@@ -7,6 +7,7 @@
 //! ROOT/.roost/alternative     the alternative volume that mail was last moved to
 //! ALTERNATIVE/.roost/site     the site that owns the alternative volume
 //! ROOT/.roost/stores/         accounts' claims on stores outside homes (path built by the node)
+//! ROOT/.roost/owners/         the uid of each account that has its own (path built by the node)
 //! ROOT/.roost/catalog/        the account catalog
 //! ROOT/.roost/renamed/        the catalog's renames, for release 0.2.0; likewise deleted/
 //! ROOT/.roost/holds/          a copy of each legal hold

@@ -6,7 +6,8 @@
 //!   needs neither step, because it copies from memory or from the unsynced file.
 //! - The file holds the message as the stores do, compressed and encrypted if that is configured.
 //! - Reads from an unsynced file are verified by checksum, because a failed write is reported only on sync.
-//! - The spool is on the mail volume, so delivery is a hard link and all recipients share one copy.
+//! - The spool is on the mail volume, so delivery is a hard link and all recipients share one copy. A store that
+//!   cannot link to it makes its own.
 //! - A file is unlinked when its last `Spooled` is dropped, and leftovers from a crash are swept at startup.
 //!   Each node removes only its own files.
 //! - A message up to [`MEMORY_MAX`] is written in one piece once complete. A longer one is never entirely in
@@ -28,6 +29,7 @@ use crate::transform::{DecodedBody, Encoder, Encoding, Magic};
 
 /// Bytes buffered before the file is created, and between writes.
 pub const MEMORY_MAX: usize = 128 * 1024;
+const COPY_BYTES: usize = 1 << 20;
 
 /// A complete message awaiting delivery to mailboxes.
 pub struct Spooled {
@@ -97,15 +99,34 @@ impl Spooled {
         Ok(&self.path)
     }
 
-    /// Hard-links the file to `to` and optionally sets its mtime. Returns true if the link is durable, which
-    /// happens when this call syncs the file and the link together.
-    pub fn link(&self, to: &Path, modified: Option<SystemTime>) -> Result<bool> {
+    /// Hard-links or [copies](Self::copy) the file to `to` and optionally sets its mtime. Returns true if the name is
+    /// durable, which happens when this call syncs the file and the name together.
+    pub fn link(&self, fs: &dyn Fs, to: &Path, modified: Option<SystemTime>) -> Result<bool> {
         let mut held = self.ensure_file()?;
-        self.fs.link(&self.path, to)?;
-        if let Some(modified) = modified {
-            self.fs.set_modified(to, modified)?;
+        if let Err(error) = fs.link(&self.path, to) {
+            drop(held);
+            return if error.needs_copy() { self.copy(fs, to, modified).map(|()| false) } else { Err(error) };
         }
-        self.sync(&mut held, |file| self.fs.sync_linked(file, to))
+
+        if let Some(modified) = modified {
+            fs.set_modified(to, modified)?;
+        }
+        self.sync(&mut held, |file| fs.sync_linked(file, to))
+    }
+
+    /// Writes and syncs a copy of the file, for a store that is on another filesystem or belongs to another uid.
+    pub(crate) fn copy(&self, fs: &dyn Fs, to: &Path, modified: Option<SystemTime>) -> Result<()> {
+        self.spill_to_file()?;
+        let file = fs.create_unique(to)?;
+        let length = self.stored_size()?;
+        for offset in (0..length).step_by(COPY_BYTES) {
+            file.write_at(&self.read_stored(offset, COPY_BYTES)?, offset)?;
+        }
+
+        if let Some(modified) = modified {
+            file.set_modified(modified)?;
+        }
+        file.sync()
     }
 
     /// Syncs the file using `how`. Returns false if it was already durable.

@@ -2,16 +2,21 @@
 
 use auth::Unavailable;
 use auth::passdb::{Lookup, LookupPurpose, UserFields, UserRow, UserSource};
+use nfs_compat::{DiskFs, Fs as _};
 use nix::unistd::geteuid;
 
 use crate::SettingsError;
 use crate::pool::unavailable;
 use crate::settings::Settings;
 
+const PASSWD_BYTES_MAX: u64 = 64 << 20;
+
 pub(crate) struct SystemUsers {
     pam_service: Option<String>,
     /// Users with a lower uid, and root, are treated as unknown.
     first_valid_uid: u32,
+    /// Whether the node acts with each user's uid.
+    has_own_uids: bool,
 }
 
 impl SystemUsers {
@@ -20,6 +25,7 @@ impl SystemUsers {
         Ok(Self {
             pam_service: uses_pam.then(|| settings.take_or("service", config::PAM_SERVICE)),
             first_valid_uid: first.map_err(|error| SettingsError::invalid("first_valid_uid", error))?.max(1),
+            has_own_uids: settings.take_or(config::OWN_UIDS_SETTING, "no") == "yes",
         })
     }
 }
@@ -42,12 +48,33 @@ impl UserSource for SystemUsers {
 
         Ok(user.map(|user| {
             let mut fields = UserFields::from([("password".to_owned(), user.password)]);
-            // The node cannot write to another uid's home, so that user's mail goes below the mail root.
-            if user.uid == geteuid().as_raw() {
-                fields.insert("home".to_owned(), user.home);
+            // Otherwise the node cannot write to the home, so the user's mail goes below the mail root.
+            if self.has_own_uids || user.uid == geteuid().as_raw() {
+                fields.insert("home".to_owned(), user.home.replace('%', "%%"));
+            }
+            if self.has_own_uids {
+                fields.insert("uid".to_owned(), user.uid.to_string());
+                fields.insert("gid".to_owned(), user.gid.to_string());
+                fields.insert("system_groups_user".to_owned(), lookup.user.to_string());
             }
             UserRow { fields, is_verified: None }
         }))
+    }
+
+    /// The local users who can log in to the system. Their homes may have mail that the node has never opened.
+    fn list(&self) -> Result<Vec<UserFields>, Unavailable> {
+        if !self.has_own_uids {
+            return Ok(Vec::new());
+        }
+
+        let text = DiskFs::new().read("/etc/passwd".as_ref(), PASSWD_BYTES_MAX).map_err(unavailable)?;
+        let listed = |line: &str| {
+            let [name, _, uid, _, _, _, shell] = line.split(':').collect::<Vec<_>>()[..] else { return None };
+            let can_log_in = !shell.ends_with("/nologin") && !shell.ends_with("/false");
+            (can_log_in && uid.parse::<u32>().ok()? >= self.first_valid_uid)
+                .then(|| UserFields::from([("user".to_owned(), name.to_owned())]))
+        };
+        Ok(String::from_utf8_lossy(&text).lines().filter_map(listed).collect())
     }
 
     fn needs_password(&self) -> bool {

@@ -152,7 +152,7 @@ impl Account {
         match self.assess_loss()? {
             Some(LossStatus { retry_time_left: Some(_), .. }) => Err(AccountError::StaleView),
             Some(LossStatus { missing, .. }) => self.accept_loss(missing),
-            None if self.find_home()?.has_journal(&*self.shared.fs)? => {
+            None if self.find_home()?.has_journal(&*self.fs)? => {
                 self.recover_with(|setup| open_after_restore(setup, now()))
             }
             None => self.open_unused(),

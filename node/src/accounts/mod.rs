@@ -81,6 +81,7 @@ type ReplySender = oneshot::Sender<Result<AccountResponse, Refused>>;
 
 /// Settings and handles shared by all accounts on this node.
 pub struct RegistryContext {
+    /// For the site's own files.
     pub fs: Arc<dyn Fs>,
     pub site: SiteId,
     pub replicator: Arc<Replicator>,
@@ -147,6 +148,8 @@ pub struct Account {
     generation: AtomicU64,
     pub user: String,
     location: AccountLocation,
+    /// For the home and the store ([`homes::owners`]).
+    pub fs: Arc<dyn Fs>,
     /// True if the last lookup named no home.
     pub has_default_home: AtomicBool,
     /// True once `roost adopt` has been run for this account.
@@ -240,6 +243,7 @@ impl Account {
             generation: AtomicU64::new(generation),
             user: user.to_owned(),
             location,
+            fs: registry.shared.directory.owners.fs_of(id.account),
             has_default_home: AtomicBool::new(false),
             may_adopt: AtomicBool::new(false),
             slot: Mutex::default(),
@@ -442,7 +446,7 @@ impl Account {
 
     fn setup_in(&self, home: store::paths::Home, epoch: Epoch) -> Result<Setup, AccountError> {
         let shared = &self.shared;
-        let fs = Arc::clone(&shared.fs);
+        let fs = Arc::clone(&self.fs);
         let scripts = self.location.script_paths(shared.personal_scripts.as_ref(), &self.user);
         let home = home.with_scripts(scripts).with_storage(self.storage_options()?);
 
@@ -452,8 +456,10 @@ impl Account {
         let fencing = Fencing { epoch, volume: shared.volume, watched: shared.monitor.clone(), witness };
 
         let format = format::of_account(&fs, &home, shared.format, epoch)?;
-        self.links.store(format.links_files(), Ordering::Relaxed);
-        let (cache, paging) = caches::of_account(&fs, &shared.storage.cache_fs, &shared.caches, self.id);
+        let can_link = shared.directory.owners.of_account(self.id)?.is_none();
+        self.links.store(format.links_files() && can_link, Ordering::Relaxed);
+        let (cache, paging) =
+            caches::of_account(&shared.fs, &shared.storage.cache_fs, &shared.caches, self.id);
 
         let mut limits = Limits { retention: self.retention(), ..shared.limits.clone() };
         own_autoexpunge::apply(&self.location.autoexpunge, &mut limits.autoexpunge);

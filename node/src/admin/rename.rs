@@ -93,7 +93,7 @@ impl Rename<'_> {
         }
 
         let home = services.homes.home(self.old).map_err(AdminError::try_again)?;
-        let fs = Arc::clone(&services.directory.fs);
+        let fs = services.fs_of(self.old);
         let is_taken = !services.directory.in_home(&home).is_empty();
         if !is_taken && !services.threads.run_command(move || is_vacant(&*fs, &home)).await?? {
             services.open_replica(self.old).await.map_err(AdminError::try_again)?;
@@ -184,7 +184,7 @@ impl Rename<'_> {
         let id = entry.record.id();
         let is_free = move || {
             directory.journal_in(&home).is_ok_and(|found| found == Some(id))
-                || is_vacant(&*directory.fs, &home).unwrap_or(false)
+                || directory.fs_in(&home).and_then(|fs| is_vacant(&*fs, &home)).unwrap_or(false)
         };
         let stays = entry.stored().is_none_or(|at| into.starts_with(services.directory.absolute(&at.home)));
         if stays || services.threads.run_command(is_free).await? {

@@ -70,7 +70,7 @@ pub(crate) async fn run(
     let environment = SyncEnvironment {
         storage: Arc::new(move |id| account.storage_of_copy(id)),
         volume: one.services.clone(),
-        fs: context.running.fs.clone(),
+        fs: Arc::clone(&one.account.fs),
         sharing: one.services.sharing.prefix.clone(),
         uidl_format: one.services.registry.limits().uidl_format.clone().into(),
         local_to_unix: crate::time::local_to_unix,

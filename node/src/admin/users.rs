@@ -126,7 +126,7 @@ impl AdminContext {
         roots.extend(location.configured_store(default, user).ok().flatten().map(|store| store.root));
         roots.retain(|root| services.directory.in_home(root).is_empty());
 
-        let fs = Arc::clone(&self.running.fs);
+        let fs = services.fs_of(record);
         let has_files = move || {
             let has_mbox = mbox.flatten().any(|path| fs.exists(&path).unwrap_or(false));
             // A name can be too long for a path.

@@ -153,7 +153,7 @@ impl PreflightReport {
         self.record_error("", databases::hook_script(config, &scripts).map(drop));
 
         let mut weak = BTreeMap::<&str, usize>::new();
-        let auth::Options { passdbs, masters, userdbs, .. } = config.auth.options([0; 32]);
+        let auth::Options { passdbs, masters, userdbs, .. } = config.auth_options([0; 32]);
         for (database, _) in passdbs.iter().chain(&masters).chain(&userdbs) {
             if let PassdbOptions::External(source) = database {
                 self.record_error("", options::user_source(source, keys, &scripts).map(drop));

@@ -78,7 +78,11 @@ impl ScriptCache {
 #[derive(Clone)]
 pub(super) enum ScriptStep {
     Required(PathBuf),
-    Optional(PathBuf),
+    /// It may be in the home, so it is read with the user's rights.
+    Optional {
+        path: PathBuf,
+        owner: crate::accounts::homes::owners::Owner,
+    },
     /// An operator's script from a dictionary, with a name for the log.
     Fetched(PathBuf, Arc<[u8]>),
     /// The user's script with this name.
@@ -146,9 +150,9 @@ impl SieveInput {
         for step in &self.scripts {
             match step {
                 ScriptStep::Required(path) => all.extend(self.global.required(path).into_iter().map(named)),
-                ScriptStep::Optional(path) => {
-                    all.extend(self.global.optional(path, &self.compiled)?.into_iter().map(named))
-                }
+                ScriptStep::Optional { path, owner } => all.extend(
+                    self.global.optional(path, owner.clone(), &self.compiled)?.into_iter().map(named),
+                ),
                 ScriptStep::Fetched(name, text) => {
                     all.push((self.compiled.get(text, true), Some(name.clone())))
                 }

@@ -71,13 +71,15 @@ impl GlobalScripts {
     pub(super) fn optional(
         &self,
         path: &Path,
+        owner: crate::accounts::homes::owners::Owner,
         compiled: &ScriptCache,
     ) -> nfs_compat::Result<Vec<GlobalScript>> {
+        let fs = nfs_compat::IdentityFs::wrap(Arc::clone(&self.fs), owner);
         let read = |path: PathBuf| {
-            let text = self.fs.read(&path, sieve::SCRIPT_BYTES_MAX as u64 + 1)?;
+            let text = fs.read(&path, sieve::SCRIPT_BYTES_MAX as u64 + 1)?;
             Ok(GlobalScript { script: compiled.get(&text.into(), true), path })
         };
-        match script_files(&*self.fs, path).and_then(|files| files.into_iter().map(read).collect()) {
+        match script_files(&*fs, path).and_then(|files| files.into_iter().map(read).collect()) {
             Err(error) if error.is_not_found() || error.kind == ErrorKind::NotADirectory => Ok(Vec::new()),
             Err(error) if error.kind == ErrorKind::NotPermitted => {
                 Ok(vec![GlobalScript { script: Err(error.to_string()), path: error.path }])

@@ -53,7 +53,10 @@ impl Filter {
             let user = account.dict_user();
             steps.extend(match source {
                 ScriptSource::Required(path) => Some(ScriptStep::Required(path.clone())),
-                ScriptSource::Optional(path) => path.expand(&user.home, &user.name).map(ScriptStep::Optional),
+                ScriptSource::Optional(path) => {
+                    let expanded = path.expand(&user.home, &user.name);
+                    expanded.map(|path| ScriptStep::Optional { path, owner: user.identity })
+                }
                 ScriptSource::Dict { dict, script } => {
                     let queue = self.dicts.get(dict).ok_or_else(|| unavailable("unknown dictionary"))?;
                     let text = queue.script(user, script).await.map_err(unavailable)?;

@@ -55,7 +55,7 @@ pub(crate) async fn serve(
             .map_err(Misconfigured::of)?;
     // Without databases, it only knows the trusted networks and the plaintext policy.
     let auth = Authenticator::new(
-        config.auth.options([0; 32]),
+        config.auth_options([0; 32]),
         Arc::clone(&fs),
         Arc::new(auth::passdb::NoStorage),
         &|_| Err("an edge has no user database".into()),

@@ -3,6 +3,7 @@
 //! Both apply to the calling thread and to those that it starts, so [`confine`] must run before any lasting thread.
 
 mod paths;
+pub mod uids;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

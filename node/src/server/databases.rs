@@ -38,7 +38,7 @@ pub(super) fn open(
     let secret = options::decoy_secret(&**fs, &config.node.state_dir)?;
     let open = |source: &_| options::user_source(source, keys, &scripts).map_err(Into::into);
     let public = config.acl.namespace.iter().filter_map(config::PublicNamespace::entry).collect();
-    let options = auth::Options { public, ..config.auth.options(secret) };
+    let options = auth::Options { public, ..config.auth_options(secret) };
     let auth = Authenticator::new(options, Arc::clone(fs), directory.clone(), &open);
     let mut auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
     auth.login_hook = hooks.clone().map(Hooks::login_hook);
@@ -83,7 +83,11 @@ impl NodeScriptHost {
             UserName::parse(user, None).ok().and_then(|user| self.homes.home_of(&user, &user, None).ok());
         Ok((
             &**dict,
-            DictUser { name: user.to_owned(), home: home.unwrap_or_else(|| self.homes.root().into()) },
+            DictUser {
+                name: user.to_owned(),
+                home: home.unwrap_or_else(|| self.homes.root().into()),
+                identity: None,
+            },
         ))
     }
 }

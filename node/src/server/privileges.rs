@@ -5,8 +5,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use config::Config;
 use nfs_compat::{DiskFs, Fs};
 use nix::unistd::{Gid, Group, Uid, User, chown, geteuid, initgroups, setgid, setgroups, setuid};
+
+use super::Misconfigured;
+use crate::accounts::homes::owners;
 
 /// The user and group that own the mail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +59,28 @@ pub fn look_up(setting: &str) -> Result<RunAs> {
         bail!("node.run_as must not be root");
     }
     Ok(RunAs { uid, gid })
+}
+
+/// Drops root, except for what `mail.owner = "userdb"` needs. `start_helpers` runs as the node's user, before that
+/// mode's restrictions. Call this before any lasting thread is started.
+pub fn become_node(
+    config: &Config,
+    run_as: Option<RunAs>,
+    start_helpers: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let Some(first_valid_uid) = owners::first_valid_uid(config) else {
+        run_as.map(RunAs::drop_privileges).transpose()?;
+        return start_helpers();
+    };
+    let Some(run_as) = run_as else {
+        return Err(Misconfigured("mail.owner = \"userdb\" needs a start as root".to_owned()).into());
+    };
+
+    rustix::thread::set_keep_capabilities(true)?;
+    run_as.drop_privileges()?;
+    start_helpers()?;
+    crate::sandbox::uids::allow_from(first_valid_uid)
+        .context("mail.owner: cannot keep the right to change uids")
 }
 
 impl RunAs {

@@ -21,6 +21,7 @@ use nfs_compat::lock::{DirectoryLock, LockMode};
 use nfs_compat::{DiskFs, Fs};
 
 use crate::accounts::homes::journal_scan::{self, PROGRESS_EVERY};
+use crate::accounts::homes::owners::FileOwners;
 use crate::accounts::witness;
 use crate::server::{peer_listener, privileges, sockets};
 use crate::volume::{self, claim};
@@ -45,9 +46,7 @@ pub struct ClusterRebuildReport {
 pub fn run(config: &Config, report: &mut dyn FnMut(String)) -> Result<ClusterRebuildReport> {
     let run_as = privileges::run_as(config.node.run_as.as_deref())?;
     sockets::prepare_directories(config, run_as)?;
-    if let Some(run_as) = run_as {
-        run_as.drop_privileges()?;
-    }
+    privileges::become_node(config, run_as, || Ok(()))?;
     let _lock = DirectoryLock::acquire(&config.node.state_dir).context("stop this node first")?;
     let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
     let root = &config.mail.root;
@@ -81,18 +80,13 @@ pub fn run(config: &Config, report: &mut dyn FnMut(String)) -> Result<ClusterReb
     }
     let kind = volume::kind(root, others.len() + 1)?;
     let mut rebuilt = ClusterRebuildReport { incarnation, others, ..ClusterRebuildReport::default() };
-    let mut scan = Scan { fs: &*fs, kind, founding: &mut founding, rebuilt: &mut rebuilt, report };
+    let mut scan = Scan { kind, founding: &mut founding, rebuilt: &mut rebuilt, report };
     let catalog = catalog::Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?;
-    let mut recorded = journal_scan::recorded_homes(&catalog, root);
-    journal_scan::for_each(&*fs, root, &mut |home, journal| {
-        recorded.remove(home);
-        scan.add_account(home, journal)
-    })?;
-    for home in recorded {
-        let journal = journal_scan::journal_dir(&home);
-        if fs.exists(&journal)? {
-            scan.add_account(&home, &journal)?;
-        }
+    let owners = FileOwners::new(config, Arc::clone(&fs));
+    if owners.is_per_user() {
+        scan.add_users_homes(&catalog, &owners, root)?;
+    } else {
+        scan.add_tree(&*fs, &catalog, root)?;
     }
 
     let mut voters = rebuilt.others.clone();
@@ -126,7 +120,6 @@ fn ensure_others_stopped(config: &Config, fs: &Arc<dyn Fs>, founding: &RebuiltSt
 }
 
 struct Scan<'a> {
-    fs: &'a dyn Fs,
     kind: Volume,
     founding: &'a mut RebuiltState,
     rebuilt: &'a mut ClusterRebuildReport,
@@ -134,13 +127,45 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    fn add_account(&mut self, home: &Path, journal: &Path) -> Result<()> {
+    fn add_tree(&mut self, fs: &dyn Fs, catalog: &catalog::Catalog, root: &Path) -> Result<()> {
+        let mut recorded = journal_scan::recorded_homes(catalog, root);
+        journal_scan::for_each(fs, root, &mut |home, _| {
+            recorded.remove(home);
+            self.add_account(fs, home, None)
+        })?;
+
+        for home in recorded {
+            if fs.exists(&journal_scan::journal_dir(&home))? {
+                self.add_account(fs, &home, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Users can write their own journals, so only the catalog says which account is where.
+    fn add_users_homes(
+        &mut self,
+        catalog: &catalog::Catalog,
+        owners: &Arc<FileOwners>,
+        root: &Path,
+    ) -> Result<()> {
+        for entry in catalog.read().entries() {
+            let Some(home) = entry.stored().map(|placement| root.join(&placement.home)) else { continue };
+            let fs = owners.fs_of(entry.record.id());
+            if !matches!(fs.exists(&journal_scan::journal_dir(&home)), Ok(false)) {
+                self.add_account(&*fs, &home, Some(entry.record.id()))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_account(&mut self, fs: &dyn Fs, home: &Path, expected: Option<AccountId>) -> Result<()> {
         self.rebuilt.accounts += 1;
         if self.rebuilt.accounts.is_multiple_of(PROGRESS_EVERY) {
             (self.report)(format!("{} accounts", self.rebuilt.accounts));
         }
-        match journal::account_of(self.fs, journal) {
-            Ok(Some(account)) => self.witness(home, journal, account),
+        match journal::account_of(fs, &journal_scan::journal_dir(home)) {
+            Ok(Some(account)) => self.witness(fs, home, expected.unwrap_or(account)),
             Ok(None) => {
                 self.rebuilt.empty += 1;
                 Ok(())
@@ -156,8 +181,8 @@ impl Scan<'_> {
         self.rebuilt.skipped.push((home.to_owned(), why));
     }
 
-    fn witness(&mut self, home: &Path, journal: &Path, account: AccountId) -> Result<()> {
-        match read_tail(self.fs, journal, account, None) {
+    fn witness(&mut self, fs: &dyn Fs, home: &Path, account: AccountId) -> Result<()> {
+        match read_tail(fs, &journal_scan::journal_dir(home), account, None) {
             Ok(tail) => match tail.mark {
                 Some(mark) => self.record_witness(account, &mark),
                 None => {

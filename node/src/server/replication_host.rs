@@ -48,7 +48,7 @@ impl Host for NodeContext {
 
     async fn has_home(&self, user: &UserRecord) -> Result<bool, HostError> {
         let home = self.services.homes.home(user)?;
-        let fs = Arc::clone(&self.fs);
+        let fs = self.services.fs_of(user);
         let exists = self.services.threads.run_command(move || fs.exists(&home)).await;
         exists?.map_err(HostError::from)
     }

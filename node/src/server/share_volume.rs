@@ -17,10 +17,10 @@ use std::sync::Arc;
 use account::api::fencing::{HighWaterMarks, Volume, Witness, Witnessed};
 use anyhow::{Context, Result};
 use journal::{ReadError, read_tail};
-use nfs_compat::Fs;
 use sd_notify::NotifyState;
 use tokio::runtime::Handle;
 
+use crate::accounts::homes::directory::{AccountDirectory, NO_ACCOUNT};
 use crate::accounts::homes::journal_scan::{self, PROGRESS_EVERY};
 use crate::accounts::witness::RaftWitness;
 use crate::server::NodeContext;
@@ -47,10 +47,9 @@ pub async fn prepare(running: &NodeContext) -> Result<()> {
             "the mail volume is no longer private to this node; updating each witness from its journal"
         );
         let homes = homes(running).await?;
-        let fs = Arc::clone(&running.fs);
-        let root = config.mail.root.clone();
+        let directory = Arc::clone(&running.services.directory);
         let witness = RaftWitness::new(locking.clone(), Handle::current());
-        tokio::task::spawn_blocking(move || update_witnesses(&witness, &*fs, &root, homes)).await??;
+        tokio::task::spawn_blocking(move || update_witnesses(&witness, &directory, homes)).await??;
         locking.flush_local_witnesses().await?;
     }
     Ok(locking.disable_local_witnesses()?)
@@ -70,8 +69,7 @@ async fn homes(running: &NodeContext) -> Result<BTreeSet<PathBuf>> {
 
 fn update_witnesses(
     witness: &RaftWitness,
-    fs: &dyn Fs,
-    root: &Path,
+    directory: &AccountDirectory,
     mut homes: BTreeSet<PathBuf>,
 ) -> Result<()> {
     let go_on = |count: usize, what: &str| {
@@ -82,16 +80,18 @@ fn update_witnesses(
     };
 
     let mut found = 0;
-    journal_scan::for_each(fs, root, &mut |home, _| {
-        go_on(found, "scanning for homes");
-        homes.insert(home.to_owned());
-        found += 1;
-        Ok(())
-    })?;
+    if !directory.owners.is_per_user() {
+        journal_scan::for_each(&*directory.fs, directory.root(), &mut |home, _| {
+            go_on(found, "scanning for homes");
+            homes.insert(home.to_owned());
+            found += 1;
+            Ok(())
+        })?;
+    }
 
     for (count, home) in homes.iter().enumerate() {
         go_on(count, "reading journals");
-        update_witness(witness, fs, &journal_scan::journal_dir(home)).with_context(|| {
+        update_witness(witness, directory, home).with_context(|| {
             format!(
                 "cannot find the end of the journal in {}, so the mail volume cannot be shared \
                  yet: start this node with its previous setup, and run `roost verify --repair` \
@@ -103,8 +103,12 @@ fn update_witnesses(
     Ok(())
 }
 
-fn update_witness(witness: &RaftWitness, fs: &dyn Fs, journal: &Path) -> Result<()> {
-    let Some(account) = journal::account_of(fs, journal)? else { return Ok(()) };
+fn update_witness(witness: &RaftWitness, directory: &AccountDirectory, home: &Path) -> Result<()> {
+    let Some(account) = directory.journal_in(home)?.filter(|account| *account != NO_ACCOUNT) else {
+        return Ok(());
+    };
+    let fs = &*directory.owners.fs_of(account);
+    let journal = &journal_scan::journal_dir(home);
     let known = witness.read(account)?;
     let mark = match read_tail(fs, journal, account, known.as_ref().map(Witnessed::mark).as_ref()) {
         // Either this home is a copy, or the journal is behind its witness, which is reported when the

@@ -98,8 +98,9 @@ impl Services {
             && let Ok(home) = self.homes.home(record)
         {
             let key = last.key.render(&Lookup::by_service(record.user.clone(), service));
+            let identity = self.directory.owners.known(account_id(&record.account));
             last.dict.set(
-                DictUser { name: record.user.to_string(), home },
+                DictUser { name: record.user.to_string(), home, identity },
                 vec![(key, crate::time::unix_s().to_string())],
             );
         }
@@ -189,6 +190,11 @@ impl Services {
 pub(crate) const RENAMED: &str = "this account has another name now: log in again";
 
 impl Services {
+    /// The file system for a user's home and store.
+    pub fn fs_of(&self, record: &UserRecord) -> Arc<dyn nfs_compat::Fs> {
+        self.directory.owners.fs_of(account_id(&record.account))
+    }
+
     /// Returns the registry entry of a user's account without opening the account.
     pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
         self.wait_for_search(account_id(&record.account)).await?;

@@ -68,7 +68,7 @@ impl Services {
         let root = with_owner(&root.to_string_lossy(), &owner);
 
         let snapshot = account.ensure_open().await?;
-        let fs = Arc::clone(&self.directory.fs);
+        let fs = self.fs_of(&record);
         let reader = guest.to_owned();
         let site = self.registry.site();
         for change in self.threads.run(move || read_changes(&*fs, &root, &snapshot, &reader, site)).await?? {

@@ -4,7 +4,7 @@
 //! - Async worker threads never close a file on the mail volume, because on NFS `close` waits for the server.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::SystemTime;
 
@@ -72,6 +72,14 @@ impl Fs for MeteredFs {
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
         self.count("link");
         self.fs.link(from, to)
+    }
+
+    fn symlink(&self, target: &Path, link: &Path) -> Result<()> {
+        self.fs.symlink(target, link)
+    }
+
+    fn read_link(&self, link: &Path) -> Result<PathBuf> {
+        self.fs.read_link(link)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {

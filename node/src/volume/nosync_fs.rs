@@ -3,7 +3,7 @@
 //! Acknowledged changes survive a process crash, but may be lost if the machine fails. This is for stores
 //! that can be recreated.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -34,6 +34,14 @@ impl Fs for NoSyncFs {
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
         self.0.link(from, to)
+    }
+
+    fn symlink(&self, target: &Path, link: &Path) -> Result<()> {
+        self.0.symlink(target, link)
+    }
+
+    fn read_link(&self, link: &Path) -> Result<PathBuf> {
+        self.0.read_link(link)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {

@@ -171,6 +171,7 @@ impl PeerSite {
     fn mark_up(&self) {
         self.was_called.store(true, Ordering::Relaxed);
         if !self.up.send_replace(true) {
+            self.was_up.store(true, Ordering::Release);
             tracing::info!(site = self.name, "another site answers");
         }
     }

@@ -8,6 +8,7 @@
 //!   changes.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -15,34 +16,44 @@ use crate::host::GenerationId;
 
 /// The acknowledged journal position of each account.
 #[derive(Default)]
-pub(crate) struct AckedPositions(Mutex<HashMap<GenerationId, u64>>);
+pub(crate) struct AckedPositions {
+    positions: Mutex<HashMap<GenerationId, u64>>,
+    resets: AtomicU64,
+}
 
 impl AckedPositions {
     /// Records that the peer has everything up to `lsn`.
     pub(crate) fn record(&self, account: GenerationId, lsn: u64) {
-        self.0.lock().insert(account, lsn);
+        self.positions.lock().insert(account, lsn);
     }
 
     /// Records that there is nothing more to send now, although the peer may not have everything.
     pub(crate) fn settle(&self, account: GenerationId) {
-        self.0.lock().entry(account).or_insert(0);
+        self.positions.lock().entry(account).or_insert(0);
     }
 
     /// Whether everything that can be sent has been, at some time since the peer could last have lost data.
     pub(crate) fn is_settled(&self, account: GenerationId) -> bool {
-        self.0.lock().contains_key(&account)
+        self.positions.lock().contains_key(&account)
     }
 
     pub(crate) fn covers(&self, account: GenerationId, lsn: u64) -> bool {
-        self.0.lock().get(&account).is_some_and(|reached| *reached >= lsn)
+        self.positions.lock().get(&account).is_some_and(|reached| *reached >= lsn)
     }
 
     pub(crate) fn forget(&self, account: GenerationId) {
-        self.0.lock().remove(&account);
+        self.positions.lock().remove(&account);
     }
 
     /// Discards all positions, because the peer may have lost data.
     pub(crate) fn clear(&self) {
-        *self.0.lock() = HashMap::new();
+        let mut positions = self.positions.lock();
+        self.resets.fetch_add(1, Ordering::AcqRel);
+        *positions = HashMap::new();
+    }
+
+    /// How often the positions were discarded.
+    pub(crate) fn resets(&self) -> u64 {
+        self.resets.load(Ordering::Acquire)
     }
 }

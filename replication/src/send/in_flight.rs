@@ -36,6 +36,8 @@ pub(crate) struct InFlightBatches {
     sent_twice: bool,
     /// Partial bodies that the peer kept from a broken stream.
     pub(crate) resume_offsets: ResumeOffsets,
+    /// The number of adopted bodies that the peer has lacked since it last had one.
+    pub(crate) adopted_misses: usize,
 }
 
 impl InFlightBatches {

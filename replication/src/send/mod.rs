@@ -7,6 +7,7 @@
 //! - An interrupted message transfer resumes where it stopped.
 
 pub(crate) mod acked;
+mod adopted_bodies;
 pub mod backoff;
 mod bodies;
 mod candidates;
@@ -349,7 +350,8 @@ impl StreamSender {
                         continue;
                     }
 
-                    if let Some(permit) = self.permit_for(&records, &in_flight).await {
+                    let is_ready = self.omit_adopted_bodies(&mut call, &mut records, &mut in_flight).await?;
+                    if is_ready && let Some(permit) = self.permit_for(&records, &in_flight).await {
                         let class = permit.class;
                         in_flight.add(&records, permit);
                         if let Some(oldest) = in_flight.oldest() {

@@ -15,7 +15,7 @@ use crate::file::Reader;
 use crate::location::MailLocation;
 use crate::section::{Tables, section};
 use crate::user_path::UserPath;
-use crate::value::{Adoption, Compression, Durability, MailFormat, MissingHome, Value};
+use crate::value::{Adoption, Compression, Durability, FileOwner, MailFormat, MissingHome, Value};
 
 pub use mailbox::Mailbox;
 pub use objects::Objects;
@@ -51,6 +51,11 @@ section! {
         /// With "automatic", another server's store is adopted when its account is first used. With "manual", it
         /// is left alone until `roost adopt`, and its user's logins and mail are deferred.
         adopt: Adoption = Adoption::Automatic,
+        /// With "run_as", all mail belongs to node.run_as. With "userdb", an account's files are used with the uid
+        /// and groups that the user database gives its user. The node must then be started as root.
+        owner: FileOwner = FileOwner::RunAs,
+        /// With owner = "userdb", users with a lower uid are not served, and the node cannot take such a uid.
+        first_valid_uid: u32 = 500,
         /// With "fsync", an acknowledged change is on stable storage. With "relaxed", it may be lost if the
         /// machine crashes.
         durability: Durability = Durability::Fsync,

@@ -18,7 +18,7 @@ const ENFORCED: [&str; 6] =
 const RESTRICTING: [&str; 8] =
     ["allow_", "deny", "disable", "nologin", "noauth", "fail", "delay_until", "proxy"];
 /// The other known fields. These may also have the prefix `userdb_`.
-const OTHERS: [&str; 17] = [
+const OTHERS: [&str; 19] = [
     "sieve",
     "mail_driver",
     "quota_storage_size",
@@ -35,6 +35,8 @@ const OTHERS: [&str; 17] = [
     "mail",
     "uid",
     "gid",
+    "system_groups_user",
+    "mail_access_groups",
     "acl_groups",
 ];
 

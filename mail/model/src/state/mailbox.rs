@@ -91,6 +91,17 @@ impl Mailbox {
         self.deletes.iter().filter_map(in_force).collect()
     }
 
+    /// Whether it is live only through creations that did not know of its deletion.
+    pub fn is_created_despite_deletion(&self) -> bool {
+        let is_unaware = |tag: &ClaimTag| tag.kind == ClaimKind::Create && tag.seen_deletes.is_empty();
+        self.is_live() && !self.deletes.is_empty() && self.tags.iter().all(is_unaware)
+    }
+
+    /// Whether a metadata key was ever written, even if it has been removed since.
+    pub fn has_had_metadata(&self, key: &str) -> bool {
+        self.metadata.contains_key(key)
+    }
+
     /// All deletions, whether in force or void.
     pub fn deletes(&self) -> impl Iterator<Item = Dot> {
         self.deletes.keys().copied()

@@ -17,6 +17,7 @@
 //! - `Effects` lists everything that may look different after an operation, here or at a site that has
 //!   applied fewer operations. Its cost is proportional to that list.
 
+mod adoptions;
 mod apply;
 mod conflict;
 mod deliveries;
@@ -42,6 +43,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use adoptions::RepeatedAdoption;
 pub use conflict::{Conflict, ConflictFinder, SettingConflict};
 pub use entries::{DirtyEntries, SpilledAccountState, StateLayer};
 pub use entry::{Entry, EntryPlacement};

@@ -75,7 +75,8 @@ fn claim(claim: &[u8]) -> Result<()> {
 
     let configured =
         ConfiguredLocation { kind: StoreKind::Maildir, layout: None, root: root.into(), alternative: None };
-    let home = configured.apply(&fs, Path::new(HOME), account, Path::new("/claims"))?;
+    let claimant = crate::location::Claimant { account, fs: &fs, claims: Path::new("/claims") };
+    let home = configured.apply(&fs, Path::new(HOME), &claimant)?;
     assert_eq!(
         home.configured_store().is_some(),
         claim == format!("{account}\n").as_bytes(),

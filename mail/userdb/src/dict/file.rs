@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use auth::Unavailable;
 use auth::passdb::decode_text;
 use config::UserPath;
-use nfs_compat::{DiskFs, Fs as _};
+use nfs_compat::{DiskFs, Fs, IdentityFs};
 
 use super::{Dict, DictUser, escape, unescape};
 use crate::pool::unavailable;
@@ -29,27 +30,33 @@ impl FileDict {
         }
         self.0.expand(&user.home, &user.name).ok_or_else(needs_own_file)
     }
+
+    fn fs(&self, user: &DictUser) -> Arc<dyn Fs> {
+        let identity = user.identity.clone().filter(|_| self.0.fixed().is_none());
+        IdentityFs::wrap(Arc::new(DiskFs::new()), identity)
+    }
 }
 
 impl Dict for FileDict {
     fn get(&self, user: &DictUser, key: &str) -> Result<Option<String>, Unavailable> {
-        Ok(read(&self.path(user, key)?)?.remove(key))
+        Ok(read(&*self.fs(user), &self.path(user, key)?)?.remove(key))
     }
 
     fn set(&self, user: &DictUser, pairs: &[(String, String)]) -> Result<(), Unavailable> {
         let path = self.path(user, pairs.first().map_or("", |(key, _)| key))?;
-        let mut all = read(&path)?;
+        let fs = self.fs(user);
+        let mut all = read(&*fs, &path)?;
         all.extend(pairs.iter().cloned());
         let text: String =
             all.iter().map(|(key, value)| format!("{}\n{}\n", escape(key), escape(value))).collect();
         let directory = path.with_file_name(".");
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        nfs_compat::publish(&DiskFs::new(), &directory, &name, text.as_bytes()).map_err(unavailable)
+        nfs_compat::publish(&*fs, &directory, &name, text.as_bytes()).map_err(unavailable)
     }
 }
 
-fn read(path: &Path) -> Result<BTreeMap<String, String>, Unavailable> {
-    let text = match DiskFs::new().read(path, FILE_BYTES_MAX as u64) {
+fn read(fs: &dyn Fs, path: &Path) -> Result<BTreeMap<String, String>, Unavailable> {
+    let text = match fs.read(path, FILE_BYTES_MAX as u64) {
         Err(error) if error.is_not_found() => String::new(),
         Ok(bytes) if bytes.len() == FILE_BYTES_MAX => {
             return Err(Unavailable(format!("{} is too large", path.display())));

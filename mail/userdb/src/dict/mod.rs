@@ -23,6 +23,8 @@ use socket::SocketDict;
 pub struct DictUser {
     pub name: String,
     pub home: PathBuf,
+    /// The uid and groups for the user's own files, unless they are the node's.
+    pub identity: Option<std::sync::Arc<nfs_compat::Identity>>,
 }
 
 /// The methods must be called on the blocking threads of a Tokio runtime.

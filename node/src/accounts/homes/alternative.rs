@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nfs_compat::Result;
 use store::format::dbox::altmove::{marker, recorded_alternative};
-use store::location::{claim, claim_name};
+use store::location::claim_name;
 
 use super::files::names;
 use super::notes::read_note;
@@ -33,7 +33,7 @@ impl Account {
 
     pub fn claim_alternatives(&self) -> Result<()> {
         for store in self.recorded_alternatives()? {
-            claim(&*self.shared.fs, &self.shared.claims, &store, self.id)?;
+            self.claimant().claim(&store)?;
         }
         Ok(())
     }
@@ -47,7 +47,7 @@ impl Account {
         let Some(mirror) = mirror else { return Ok(Vec::new()) };
 
         let mut stores = Vec::new();
-        for store in names(&*self.shared.fs, &mirror)?.iter().map(|name| mirror.join(name)) {
+        for store in names(&*self.fs, &mirror)?.iter().map(|name| mirror.join(name)) {
             if self.has_claimed(&store)? {
                 stores.push(store);
             }
@@ -57,7 +57,7 @@ impl Account {
 
     /// The directories that the stores in the home have recorded, unless they have another store's marker.
     pub(in crate::accounts) fn recorded_alternatives(&self) -> Result<Vec<PathBuf>> {
-        let fs = &self.shared.fs;
+        let fs = &self.fs;
         let mut stores = Vec::new();
         for root in STORES.map(|name| self.home().join(name)) {
             if let Some(own) = marker(&**fs, &root)?

@@ -13,12 +13,13 @@ use catalog::{Catalog, Entry, Placement, home_copy};
 use config::{Config, MailLocation};
 use model::AccountId;
 use model::user::account_id;
-use nfs_compat::Fs;
+use nfs_compat::{Fs, IdentityFs};
 use parking_lot::Mutex;
 use store::paths::Home;
 use store::volume_io::SUSPENDED;
 
 use super::old_notes::OldNotes;
+use super::owners::{FileOwners, Owner};
 use super::resolve::Resolver;
 use super::{AccountLocation, Homes};
 use crate::accounts::error::AccountError;
@@ -27,8 +28,13 @@ use crate::volume::monitor::VolumeMonitor;
 
 pub const REFRESH: Duration = Duration::from_secs(3);
 
+/// Stands for the account that a forged journal names. No name has this id.
+pub const NO_ACCOUNT: AccountId = AccountId::from_bytes([0; 16]);
+
 pub struct AccountDirectory {
+    /// For the site's own files. A home needs [`Self::fs_in`].
     pub fs: Arc<dyn Fs>,
+    pub owners: Arc<FileOwners>,
     /// Change it with [`Self::commit`].
     pub catalog: Catalog,
     pub(crate) shares: ShareIndex,
@@ -55,6 +61,7 @@ impl AccountDirectory {
             has_backups: config.backup.to.is_some(),
             homes: Homes::new(root.clone(), config.mail.account_dir.clone()),
             location: config.mail.location.clone(),
+            owners: FileOwners::new(config, Arc::clone(&fs)),
             monitor,
             real_root: std::fs::canonicalize(root).unwrap_or_else(|_| root.clone()),
             old_notes: Mutex::new(OldNotes::new(Arc::clone(&fs), root)),
@@ -135,7 +142,7 @@ impl AccountDirectory {
         placement.version += 1;
         entry.placement = Some(placement);
 
-        if !home_copy::write(&*self.fs, &home, &entry)? {
+        if !home_copy::write(&*self.owners.fs_of(entry.record.id()), &home, &entry)? {
             return Err(AccountError::HomeTaken { home });
         }
         Ok(self.commit(vec![entry])?)
@@ -143,9 +150,10 @@ impl AccountDirectory {
 
     /// Brings the home's copy up to date, if it has one. Only for the owner. Blocking.
     pub fn update_copy(&self, entry: &Entry, home: &Path) -> nfs_compat::Result<()> {
-        let copy = home_copy::read(&*self.fs, home)?;
+        let fs = self.owners.fs_of(entry.record.id());
+        let copy = home_copy::read(&*fs, home)?;
         if copy.is_some_and(|copy| copy.applied == entry.applied && copy.record != entry.record) {
-            home_copy::write(&*self.fs, home, entry)?;
+            home_copy::write(&*fs, home, entry)?;
         }
         Ok(())
     }
@@ -177,7 +185,53 @@ impl AccountDirectory {
 
     /// The account whose journal is in a home. Blocking.
     pub fn journal_in(&self, home: &Path) -> Result<Option<AccountId>, journal::ReadError> {
-        journal::account_of(&*self.fs, &Home::journal_in(home))
+        let owner = self.owner_of(home)?;
+        let fs = IdentityFs::wrap(Arc::clone(&self.fs), owner.clone());
+        let Some(account) = journal::account_of(&*fs, &Home::journal_in(home))? else { return Ok(None) };
+
+        let uid = |owner: Owner| owner.map(|identity| identity.uid);
+        let is_credible = uid(self.owners.of_account(account)?) == uid(owner);
+        Ok(Some(if is_credible { account } else { NO_ACCOUNT }))
+    }
+
+    /// The home's copy of its catalog entry, unless a user could have written it. Blocking.
+    pub fn copy_in(&self, home: &Path) -> nfs_compat::Result<Option<Entry>> {
+        if self.owners.is_per_user() { Ok(None) } else { home_copy::read(&*self.fs, home) }
+    }
+
+    /// The file system for a home, or for a path below one. Blocking.
+    pub fn fs_in(&self, home: &Path) -> nfs_compat::Result<Arc<dyn Fs>> {
+        Ok(IdentityFs::wrap(Arc::clone(&self.fs), self.owner_of(home)?))
+    }
+
+    fn owner_of(&self, path: &Path) -> nfs_compat::Result<Owner> {
+        if !self.owners.is_per_user() {
+            return Ok(None);
+        }
+
+        for home in path.ancestors() {
+            if let Some(owner) = self.owners.of_named_home(home) {
+                return Ok(owner);
+            }
+            if let Some(entry) = self.in_home(home).first() {
+                return self.owners.of_account(entry.record.id());
+            }
+        }
+        Ok(None)
+    }
+
+    /// Notes the uid in an entry of the user database. Blocking.
+    pub(super) fn learn_owner(&self, entry: &PassdbEntry) -> Result<(), Unavailable> {
+        if !self.owners.is_per_user() {
+            return Ok(());
+        }
+
+        let Ok(home) = self.homes.home_of(&entry.user, &entry.account, entry.home.as_deref()) else {
+            return Ok(());
+        };
+        let learned = self.owners.learn(account_id(&entry.account), home, &entry.extra);
+        learned
+            .map_err(|why| Unavailable(format!("the database entry of {} is unusable: {why:#}", entry.user)))
     }
 
     pub fn default_home(&self, key: &UserName) -> Option<PathBuf> {
@@ -209,7 +263,10 @@ impl AccountStorage for AccountDirectory {
     }
 
     fn resolve(&self, entry: PassdbEntry, find: FindEntry<'_>) -> Result<PassdbEntry, Unavailable> {
-        Resolver { directory: self, find }.resolve(entry)
+        self.learn_owner(&entry)?;
+        let resolved = Resolver { directory: self, find }.resolve(entry)?;
+        self.learn_owner(&resolved)?;
+        Ok(resolved)
     }
 
     fn departed(&self, user: &UserName, find: FindEntry<'_>) -> Result<PassdbEntry, Unavailable> {
@@ -229,6 +286,9 @@ impl AccountStorage for AccountDirectory {
     }
 
     fn follow_returned_name(&self, entry: PassdbEntry) -> Result<PassdbEntry, Unavailable> {
+        if entry.returned.is_some() {
+            self.learn_owner(&entry)?;
+        }
         Ok(self.at_returned_name(&entry)?.unwrap_or(entry))
     }
 
@@ -254,6 +314,7 @@ impl AccountStorage for AccountDirectory {
     }
 
     fn journal_owner(&self, sharers: &[PassdbEntry]) -> Result<Option<usize>, Unavailable> {
+        sharers.iter().try_for_each(|entry| self.learn_owner(entry))?;
         let Some((home, _)) = sharers.first().and_then(|entry| self.storage_paths(entry)) else {
             return Ok(None);
         };

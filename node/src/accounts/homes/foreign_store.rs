@@ -91,7 +91,7 @@ impl Account {
             return Ok(None);
         }
 
-        match self.location.foreign_store(&*shared.fs, shared.location.as_ref(), &self.user)? {
+        match self.location.foreign_store(&*self.fs, shared.location.as_ref(), &self.user)? {
             Some(_) if must_wait => Err(AccountError::NotAdopted),
             Some(ForeignStore::InPlace(store)) => Ok(Some(store)),
             Some(ForeignStore::Mbox(_)) | None => Ok(None),
@@ -101,7 +101,7 @@ impl Account {
     /// Makes the store's indexes, lists and attachments appear where every release looks for them.
     pub(super) fn attach_side_files(&self, store: &Location, home: &Home) -> Result<(), AccountError> {
         let shared = &self.shared;
-        let fs = &*shared.fs;
+        let fs = &*self.fs;
         let is_claimed = home.configured_store().is_some_and(|own| own.root == store.root);
         if !is_claimed && !store.root.starts_with(home.home()) {
             return Ok(());
@@ -116,7 +116,7 @@ impl Account {
             && !fs.exists(&link)?
         {
             fs.create_dir_all(home.home())?;
-            side_files::link(&directory, &link)?;
+            side_files::link(fs, &directory, &link)?;
             fs.sync_dir(home.home())?;
         }
         Ok(())

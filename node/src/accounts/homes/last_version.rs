@@ -77,11 +77,12 @@ impl AccountDirectory {
 
     /// The account's version, if its note and its journal both end exactly at the witness. Blocking.
     pub(crate) fn closed_version(&self, entry: &Entry, witness: &Witnessed) -> Option<ClosedVersion> {
-        let fs = &*self.fs;
-        let note = read(fs, &self.version_file(entry.record.id())).filter(|note| note.lsn == witness.lsn)?;
+        let id = entry.record.id();
+        let note = read(&*self.fs, &self.version_file(id)).filter(|note| note.lsn == witness.lsn)?;
 
         // The home may be gone or older than the witness. On a private volume it may also be newer.
         let journal = Home::journal_in(&self.absolute(&entry.stored()?.home));
+        let fs = self.owners.fs_of(id);
         let files = fs.read_dir(&journal).ok()?;
         let last = files.iter().filter_map(|file| SegmentName::parse(file.name.to_str()?)).max()?;
         let length = fs.metadata(&journal.join(last.to_string())).ok()?.length;

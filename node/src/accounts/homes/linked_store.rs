@@ -6,9 +6,9 @@
 
 use std::path::{Path, PathBuf};
 
-use nfs_compat::{Error, Fs, Result, publish};
+use nfs_compat::{Fs, Result, publish};
 use store::dovecot::StoreKind;
-use store::location::{ConfiguredLocation, claim};
+use store::location::ConfiguredLocation;
 
 use super::files::{ROOST_DIRS, names};
 use crate::accounts::Account;
@@ -18,7 +18,7 @@ const MARKER: &str = "roost-store";
 impl Account {
     /// Does nothing if the home or the location already has a store, or if new accounts use the bucket.
     pub(super) fn create_dbox(&self, configured: &ConfiguredLocation) -> Result<()> {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         let home = &self.location.home;
         let link = match configured.kind {
             StoreKind::Maildir => return Ok(()),
@@ -47,24 +47,24 @@ impl Account {
         publish(fs, root, MARKER, b"")?;
         // A relative link stays valid in a moved or restored home.
         let target = root.strip_prefix(home).unwrap_or(root);
-        std::os::unix::fs::symlink(target, &link).map_err(|error| Error::new("link", &link, error))?;
+        fs.symlink(target, &link)?;
         fs.sync_dir(home)
     }
 
     fn can_link_to(&self, root: &Path) -> Result<bool> {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         let home = &self.location.home;
         let is_reserved =
             home.starts_with(root) || ROOST_DIRS.iter().any(|name| root.starts_with(home.join(name)));
         if is_reserved || names(fs, root)?.iter().any(|name| name != MARKER) {
             return Ok(false);
         }
-        Ok(root.starts_with(home) || claim(fs, &self.shared.claims, root, self.id)?)
+        Ok(root.starts_with(home) || self.claimant().claim(root)?)
     }
 }
 
 /// The store that `path` links to, if [`Account::create_dbox`] has created it.
 pub(super) fn target(fs: &dyn Fs, path: &Path) -> Option<PathBuf> {
-    let root = path.with_file_name(std::fs::read_link(path).ok()?);
+    let root = path.with_file_name(fs.read_link(path).ok()?);
     fs.exists(&root.join(MARKER)).ok()?.then_some(root)
 }

@@ -10,7 +10,7 @@ use account::{Owner, Request, Scan, Setup, Snapshot};
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
 use store::dovecot::Location;
-use store::location::ConfiguredLocation;
+use store::location::{Claimant, ConfiguredLocation};
 use store::paths::Home;
 
 use crate::accounts::error::AccountError;
@@ -22,7 +22,7 @@ use crate::time;
 
 impl Account {
     pub(in crate::accounts) fn find_home(&self) -> Result<Home, AccountError> {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         let mut home = Home::recognise(fs, &self.location.home)?;
         let state = self.home_state(&home)?;
         let is_new = state == HomeState::New;
@@ -43,7 +43,7 @@ impl Account {
                         self.create_dbox(&configured)?;
                     }
                 }
-                home = configured.apply(fs, &self.location.home, self.id, &self.shared.claims)?;
+                home = configured.apply(fs, &self.location.home, &self.claimant())?;
             }
             Err(why) if is_new => return Err(why),
             // An unsupported location does not affect an account that already has a store.
@@ -63,6 +63,10 @@ impl Account {
         self.location.configured_store(self.shared.location.as_ref(), &self.user).map_err(AccountError::from)
     }
 
+    pub(in crate::accounts) fn claimant(&self) -> Claimant<'_> {
+        Claimant { account: self.id, fs: &*self.shared.fs, claims: &self.shared.claims }
+    }
+
     pub fn home(&self) -> &std::path::Path {
         &self.location.home
     }
@@ -74,10 +78,10 @@ impl Account {
             return false;
         }
 
-        let fs = &*self.shared.fs;
-        let claims = &self.shared.claims;
+        let fs = &*self.fs;
+        let claimant = self.claimant();
         match self.configured_location() {
-            Ok(Some(configured)) if configured.is_unused(fs, home, self.id, claims).unwrap_or(false) => {
+            Ok(Some(configured)) if configured.is_unused(fs, home, &claimant).unwrap_or(false) => {
                 // Another program may have delivered into the old store.
                 owner
                     .commit(now(), vec![Request::Scan(Scan::Messages { mailbox: None })])
@@ -93,7 +97,7 @@ impl Account {
     }
 
     fn warn_of_nearby_store(&self) {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         let home = &self.location.home;
         let is_known = |name: &std::ffi::OsStr| {
             ROOST_DIRS.iter().chain(&["mail", "sieve", "cur", "new", "tmp"]).any(|known| name == *known)
@@ -129,7 +133,7 @@ impl Account {
         self.forget_witness(setup.fencing.epoch)?;
         // Move the journal last, so that an earlier crash leaves the same empty account.
         let paths: Vec<_> = ROOST_DIRS.iter().rev().map(|name| self.location.home.join(name)).collect();
-        let aside = SetAside::of(&*self.shared.fs, &paths, &format!("roost-unused-{}", time::unix_s()));
+        let aside = SetAside::of(&*self.fs, &paths, &format!("roost-unused-{}", time::unix_s()));
         let kept_in = aside?.directories;
         tracing::info!(
             user = self.user,
@@ -152,14 +156,14 @@ impl Account {
 
     /// The home of an account that is to be deleted. Its store may be gone. Blocking.
     pub fn home_for_removal(&self) -> Result<Home, AccountError> {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         let home = &self.location.home;
         let account = journal::account_of(fs, &Home::journal_in(home))?;
         if let Some(other) = account.filter(|account| *account != self.id) {
             return Err(AccountError::ForeignHome { home: home.clone(), other });
         }
         let found = match self.configured_location() {
-            Ok(Some(configured)) => configured.apply(fs, home, self.id, &self.shared.claims),
+            Ok(Some(configured)) => configured.apply(fs, home, &self.claimant()),
             Ok(None) | Err(_) => Home::recognise(fs, home),
         };
         found.map_err(AccountError::from)

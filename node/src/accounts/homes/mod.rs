@@ -11,6 +11,7 @@ mod linked_store;
 pub(super) mod location;
 pub mod notes;
 pub(crate) mod old_notes;
+pub mod owners;
 mod placement;
 pub(super) mod presence;
 pub(crate) mod relocation;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use account::api::fencing::Volume;
 use auth::UserName;
-use catalog::{Entry, Generation, Placement, home_copy};
+use catalog::{Entry, Generation, Placement};
 use store::paths::Home;
 
 use crate::accounts::Account;
@@ -33,7 +33,7 @@ impl Account {
     }
 
     pub(super) fn home_state(&self, home: &Home) -> Result<HomeState, AccountError> {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         let witness = self.shared.witness.read(self.id)?;
         // The owner is about to read this segment, so looking for it costs less than a listing.
         let last_segment = witness.map(|witness| home.journal().join(witness.mark().name().to_string()));
@@ -54,7 +54,7 @@ impl Account {
         if self.shared.volume == Volume::Shared {
             directory.refresh()?;
         }
-        let copy = home_copy::read(&*self.shared.fs, home.home())?.filter(|copy| copy.record.key == self.key);
+        let copy = directory.copy_in(home.home())?.filter(|copy| copy.record.key == self.key);
         let on_disk = copy.as_ref().map(|copy| copy.applied);
         let entry = directory.recover(copy.unwrap_or_else(|| known.clone()))?;
 
@@ -100,6 +100,7 @@ impl Account {
     ) -> Result<(), AccountError> {
         let directory = &self.shared.directory;
         self.generation.store(entry.applied, Ordering::Release);
+        directory.owners.record(self.id)?;
         let is_needed = match state {
             HomeState::New => true,
             HomeState::Missing => false,

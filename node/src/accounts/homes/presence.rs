@@ -39,7 +39,7 @@ impl Account {
     /// Remembers the journal's directory, once the owner has one. Blocking.
     pub(in crate::accounts) fn note_journal(&self, owner: &Owner) {
         if self.journal_inode.load(Ordering::Acquire) == NO_JOURNAL && owner.snapshot().lsn > 0 {
-            match self.shared.fs.metadata(&Home::journal_in(self.home())) {
+            match self.fs.metadata(&Home::journal_in(self.home())) {
                 Ok(journal) => self.journal_inode.store(journal.inode, Ordering::Release),
                 Err(error) if error.is_not_found() => self.journal_inode.store(GONE, Ordering::Release),
                 Err(_) => {}
@@ -55,7 +55,7 @@ impl Account {
     pub(in crate::accounts) fn drop_if_home_changed(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         let owner = owner?;
         let inode = self.journal_inode.load(Ordering::Acquire);
-        if !has_changed(inode, &self.shared.fs.metadata(&Home::journal_in(self.home()))) {
+        if !has_changed(inode, &self.fs.metadata(&Home::journal_in(self.home()))) {
             return Some(owner);
         }
 
@@ -70,11 +70,12 @@ impl Account {
     /// Whether the open account still has its home. A volume that does not answer is no sign of a removal.
     pub(in crate::accounts) async fn is_at_home(&self) -> bool {
         let inode = self.journal_inode.load(Ordering::Acquire);
-        let shared = Arc::clone(&self.shared);
+        let fs = Arc::clone(&self.fs);
+        let volume = self.shared.volume;
         let journal = Home::journal_in(self.home());
-        let found = self.shared.threads.run(move || match shared.volume {
-            Volume::Private => shared.fs.metadata(&journal),
-            Volume::Shared => shared.fs.fresh_dir_metadata(&journal),
+        let found = self.shared.threads.run(move || match volume {
+            Volume::Private => fs.metadata(&journal),
+            Volume::Shared => fs.fresh_dir_metadata(&journal),
         });
 
         let is_gone = found.await.is_ok_and(|found| has_changed(inode, &found));
@@ -92,7 +93,7 @@ impl Account {
             let root = self.shared.directory.root();
             let mut paths: Vec<_> = journal.ancestors().take_while(|path| !root.starts_with(path)).collect();
             while let Some(path) = paths.pop() {
-                self.shared.fs.revalidate(path)?;
+                self.fs.revalidate(path)?;
             }
         }
         Ok(())
@@ -101,7 +102,7 @@ impl Account {
     /// Whether nothing is left of the account, where its user's entry or the catalog expects it. There may be a new,
     /// empty store. Blocking.
     pub(crate) fn is_home_removed(&self) -> Result<bool> {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         let directory = &self.shared.directory;
         self.revalidate_home()?;
 
@@ -129,7 +130,7 @@ impl Account {
 
     /// Whether there is mail in an mbox file outside the home, which the name's next user would adopt. Blocking.
     pub(crate) fn has_outside_mbox(&self) -> Result<bool> {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         let Some(mbox) = self.storage_options()?.mbox else { return Ok(false) };
         for file in mbox.files(fs)?.iter().filter(|file| !file.path.starts_with(self.home())) {
             if fs.exists(&file.path)? && fs.metadata(&file.path)?.length > 0 {
@@ -142,12 +143,17 @@ impl Account {
     /// Has the file server confirm that the journal is missing. Unlike a lookup, an attempt to create a directory is
     /// never answered from a cache. Blocking.
     pub(in crate::accounts) fn confirm_missing(&self) -> Result<bool> {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         for path in Home::journal_in(self.home()).ancestors().skip(1) {
             match fs.create_dir(path) {
                 Ok(()) => return fs.remove_dir(path).map(|()| true),
                 Err(error) if error.is_not_found() => {}
                 Err(error) if error.is_exists() => break,
+                // Only root can create a system user's home.
+                Err(error) if error.kind == ErrorKind::NotPermitted && path == self.home() => {
+                    fs.revalidate(path)?;
+                    return Ok(!fs.exists(path)?);
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -161,7 +167,7 @@ impl Account {
         if entry.applied == 0 || self.shared.witness.read(self.id)?.is_some() {
             return Ok(false);
         }
-        let found = OfflineAccount::read(&self.shared.fs, self.home(), &|id| self.storage_of_copy(id))?;
+        let found = OfflineAccount::read(&self.fs, self.home(), &|id| self.storage_of_copy(id))?;
         let Some(found) = found.filter(|found| found.snapshot.account == self.id) else { return Ok(false) };
 
         let views = found.snapshot.mailboxes.values().filter_map(|mailbox| mailbox.view.as_ref());

@@ -35,7 +35,7 @@ impl AccountDirectory {
     }
 
     pub(crate) fn move_home(&self, account: &Account, from: &Path, to: &Path) -> Result<(), AccountError> {
-        let fs = &*self.fs;
+        let fs = &*account.fs;
         account.granted_epoch()?;
         if self.journal_in(from)? != Some(account.id) {
             return Ok(());

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use auth::passdb::{FindEntry, PassdbEntry, Secret};
 use auth::{Unavailable, UserName};
-use catalog::{Entry, NamingCause, Placement, home_copy};
+use catalog::{Entry, NamingCause, Placement};
 use store::dovecot::{Layout, StoreKind};
 use store::location::ConfiguredLocation;
 use store::volume_io::SUSPENDED;
@@ -159,7 +159,7 @@ impl Resolver<'_> {
     fn occupant(&self, home: &Path) -> Option<Entry> {
         let directory = self.directory;
         // Opening the account reports a home that cannot be read.
-        if let Ok(Some(mut copy)) = home_copy::read(&*directory.fs, home) {
+        if let Ok(Some(mut copy)) = directory.copy_in(home) {
             copy.merge(directory.catalog.read().entry(&copy.record.key));
             return Some(copy);
         }

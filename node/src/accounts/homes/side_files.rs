@@ -101,7 +101,7 @@ impl SideFiles {
                 Ok(()) | Err(_) => {}
             }
             if fs.exists(original)? {
-                link(original, beside)?;
+                link(fs, original, beside)?;
             }
             directories.insert(directory);
         }
@@ -114,10 +114,9 @@ impl SideFiles {
     }
 }
 
-pub(super) fn link(original: &Path, link: &Path) -> Result<()> {
-    let linked =
-        std::path::absolute(original).and_then(|original| std::os::unix::fs::symlink(original, link));
-    linked.map_err(|error| Error::new("link", link, error))
+pub(super) fn link(fs: &dyn Fs, original: &Path, link: &Path) -> Result<()> {
+    let original = std::path::absolute(original).map_err(|error| Error::new("link", link, error))?;
+    fs.symlink(&original, link)
 }
 
 fn is_same_directory(fs: &dyn Fs, one: &Path, other: &Path) -> Result<bool> {

@@ -32,6 +32,7 @@ impl AccountDirectory {
             return Ok(Some(spelled));
         }
 
+        self.learn_owner(&spelled)?;
         let Some((lower_home, _)) = self.storage_paths(entry) else { return Ok(None) };
         let known = self.catalog.read().entry(&entry.account);
         if let Some(placement) = known.stored() {
@@ -60,7 +61,7 @@ impl AccountDirectory {
         let theirs = self.directories(other);
         for directory in self.directories(entry).iter().filter(|directory| !theirs.contains(directory)) {
             // An account's deletion leaves its home empty.
-            if !self.on_volume(directory, |path| super::files::names(&*self.fs, path))?.is_empty() {
+            if !self.on_volume(directory, |path| super::files::names(&*self.fs_in(path)?, path))?.is_empty() {
                 return Ok(true);
             }
         }

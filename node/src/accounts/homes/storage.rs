@@ -49,8 +49,7 @@ impl Account {
 
         // Users of different domains can have the same `/var/mail/%n`.
         let is_own = |path: &Path| -> Result<bool> {
-            Ok(path.starts_with(&self.location.home)
-                || store::location::claim(&*shared.fs, &shared.claims, path, self.id)?)
+            Ok(path.starts_with(&self.location.home) || self.claimant().claim(path)?)
         };
         let mbox = match self.location.mbox(shared.location.as_ref(), &self.user) {
             Some(mut store) if is_own(&store.root)? => {
@@ -76,7 +75,9 @@ impl Account {
     /// The settings with which a copy of a home is read. `id` is the account in that copy.
     pub fn storage_of_copy(&self, id: model::AccountId) -> StorageOptions {
         let storage = &self.shared.storage;
-        let bucket = storage.bucket.as_ref().map(|bucket| bucket.of_account(id));
+        // A user who owns the copy could make it name any account.
+        let is_credible = id == self.id || !self.shared.directory.owners.is_per_user();
+        let bucket = storage.bucket.as_ref().filter(|_| is_credible).map(|bucket| bucket.of_account(id));
         StorageOptions { encoding: storage.encoding.clone(), bucket, ..StorageOptions::default() }
     }
 

@@ -86,7 +86,7 @@ impl Account {
 
     /// Blocking.
     fn look_for_home(&self) {
-        let Ok(exists) = self.shared.fs.exists(&Home::journal_in(&self.location.home)) else { return };
+        let Ok(exists) = self.fs.exists(&Home::journal_in(&self.location.home)) else { return };
         let mut troubles = self.troubles.lock();
         troubles.is_home_gone = !exists;
         troubles.home_seen_at = Some(time::now());

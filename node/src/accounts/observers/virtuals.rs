@@ -40,7 +40,7 @@ impl Account {
 
     /// Gives each virtual mailbox a new UIDVALIDITY, because a UID map from a backup would reuse UIDs. Blocking.
     pub(in crate::accounts) fn discard_virtual_maps(&self) -> Result<(), VirtualError> {
-        let fs = &*self.shared.fs;
+        let fs = &*self.fs;
         let maps = self.virtual_maps();
         for name in names(fs, &maps)? {
             discard_map(fs, &maps.join(name))?;
@@ -108,7 +108,7 @@ impl Account {
         }
 
         let context = RefreshContext {
-            fs: &*self.shared.fs,
+            fs: &*self.fs,
             directory: self.virtual_maps(),
             site: self.shared.site,
             now: time::wall(),

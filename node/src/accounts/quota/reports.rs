@@ -7,7 +7,7 @@ use std::sync::Arc;
 use account::snapshot::quota::{Quota, QuotaAmount};
 use auth::Unavailable;
 use config::{QuotaResource, QuotaWarning};
-use nfs_compat::Fs;
+use nfs_compat::{Fs, IdentityFs};
 use store::dovecot::MaildirQuota;
 use store::paths::Home;
 use tokio::runtime::Handle;
@@ -51,7 +51,8 @@ impl UsageReports {
 
 impl Account {
     pub fn dict_user(&self) -> DictUser {
-        DictUser { name: self.user.clone(), home: self.location.home.clone() }
+        let identity = self.shared.directory.owners.known(self.id);
+        DictUser { name: self.user.clone(), home: self.location.home.clone(), identity }
     }
 
     /// Reports the published usage if it or the limits have changed.
@@ -127,13 +128,14 @@ impl Dict for MaildirFiles {
 
     fn set(&self, user: &DictUser, pairs: &[(String, String)]) -> Result<(), Unavailable> {
         let unavailable = |error: nfs_compat::Error| Unavailable(error.to_string());
-        let home = Home::recognise(&*self.0, &user.home).map_err(unavailable)?;
+        let fs = IdentityFs::wrap(Arc::clone(&self.0), user.identity.clone());
+        let home = Home::recognise(&*fs, &user.home).map_err(unavailable)?;
         if !home.has_maildir() {
             return Ok(());
         }
 
         for (name, text) in pairs {
-            nfs_compat::publish(&*self.0, home.maildir(), name, text.as_bytes()).map_err(unavailable)?;
+            nfs_compat::publish(&*fs, home.maildir(), name, text.as_bytes()).map_err(unavailable)?;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use account::{OpenError, Owner};
-use catalog::{AccountRef, Deletion, DeletionCause, Entry, Generation, home_copy};
+use catalog::{AccountRef, Deletion, DeletionCause, Entry, Generation};
 use model::Epoch;
 use replication::AUDIT;
 use store::paths::Home;
@@ -82,7 +82,7 @@ impl Account {
         self.revalidate_home()?;
 
         let known = directory.catalog.read().entry(&self.key);
-        let copy = home_copy::read(&*self.shared.fs, self.home())?.filter(|copy| copy.record.key == self.key);
+        let copy = directory.copy_in(self.home())?.filter(|copy| copy.record.key == self.key);
         let on_disk = copy.as_ref().map(|copy| copy.applied);
         let entry = directory.recover(copy.unwrap_or(known))?;
 
@@ -143,7 +143,7 @@ impl Removal<'_> {
         if cause == DeletionCause::MissingHome {
             plan.disposal = Disposal::KeepForHold;
         }
-        plan.prepare(&*shared.fs)?;
+        plan.prepare(&*self.account.fs)?;
 
         let seen = match &owner {
             Some(owner) => Some(owner.last_operations()),
@@ -206,7 +206,7 @@ impl Removal<'_> {
                 self.examine(found)?
             }
         };
-        plan.prepare(&*self.account.shared.fs)?;
+        plan.prepare(&*self.account.fs)?;
         self.finish(&plan)
     }
 
@@ -289,21 +289,21 @@ impl Removal<'_> {
     fn missing_store(&self) -> Result<Option<PathBuf>, AccountError> {
         let home = self.account.home_for_removal()?;
         let Some(store) = home.configured_store() else { return Ok(None) };
-        Ok(names(&**self.fs(), &store.root)?.is_empty().then(|| store.root.clone()))
+        Ok(names(&*self.account.fs, &store.root)?.is_empty().then(|| store.root.clone()))
     }
 
     /// False if the store may only be unmounted, because the name's next user would adopt it on its return.
     fn is_store_removed(&self) -> Result<bool, AccountError> {
         let Some(store) = self.missing_store()? else { return Ok(false) };
-        let beside = names(&**self.fs(), store.parent().unwrap_or(&store))?;
+        let beside = names(&*self.account.fs, store.parent().unwrap_or(&store))?;
         Ok(!beside.is_empty() && !beside.iter().any(|name| store.ends_with(name)))
     }
 
     fn look(&self) -> Result<Found, AccountError> {
         let account = self.account;
-        let fs = &*account.shared.fs;
+        let fs = &*account.fs;
         let journal = account.shared.directory.journal_in(account.home())?;
-        let copy = home_copy::read(fs, account.home())?.map(|copy| copy.record.id());
+        let copy = account.shared.directory.copy_in(account.home())?.map(|copy| copy.record.id());
 
         Ok(if journal.or(copy).is_some_and(|id| id != account.id) {
             Found::Foreign
@@ -323,7 +323,7 @@ impl Removal<'_> {
 
     /// Opens the account without publishing it.
     fn open(&self) -> Result<Owner, AccountError> {
-        let fs = &*self.account.shared.fs;
+        let fs = &*self.account.fs;
         let home = self.account.home_for_removal()?;
         if let Some(store) = self.missing_store()? {
             return Err(AccountError::StoreMissing { store });
@@ -360,7 +360,7 @@ impl Removal<'_> {
         })
     }
 
-    fn fs(&self) -> &Arc<dyn nfs_compat::Fs> {
+    fn site_fs(&self) -> &Arc<dyn nfs_compat::Fs> {
         &self.account.shared.fs
     }
 }

@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use store::body::Body;
 use store::paths::StorageOptions;
 
-use super::aside::{EXPIRING, note_elsewhere};
+use super::aside::{EXPIRING, OWNER, note_elsewhere};
 use super::{Found, Removal};
 use crate::accounts::error::AccountError;
-use crate::accounts::homes::files;
+use crate::accounts::homes::{files, owners};
 use crate::time;
 
 const PLAN: &str = "plan";
@@ -79,9 +79,9 @@ impl Removal<'_> {
 
     pub(super) fn saved_plan(&self) -> Result<Option<RemovalPlan>> {
         let path = self.workspace().join(PLAN);
-        self.fs().revalidate(&self.workspace())?;
-        self.fs().revalidate(&path)?;
-        match self.fs().read(&path, u64::MAX) {
+        self.site_fs().revalidate(&self.workspace())?;
+        self.site_fs().revalidate(&path)?;
+        match self.site_fs().read(&path, u64::MAX) {
             Err(error) if error.is_not_found() => Ok(None),
             bytes => Ok(coding::decode(&bytes?).ok()),
         }
@@ -89,7 +89,7 @@ impl Removal<'_> {
 
     pub(super) fn survey(&self, found: Found) -> std::result::Result<RemovalPlan, AccountError> {
         let account = self.account;
-        let fs = &**self.fs();
+        let fs = &*account.fs;
         let mut paths = Vec::new();
         let mut roots = Vec::new();
         let mut alternatives = account.claimed_alternatives()?;
@@ -126,14 +126,15 @@ impl Removal<'_> {
     /// Carries out a prepared plan.
     pub(super) fn execute(&self, plan: &RemovalPlan) -> std::result::Result<(), AccountError> {
         let account = self.account;
-        let fs = &**self.fs();
+        let fs = &*account.fs;
+        let site_fs = &**self.site_fs();
         let workspace = self.workspace();
         let encoded = coding::encode(plan).map_err(|error| Error::new("write", &workspace, error))?;
-        fs.create_dir_all(&workspace)?;
-        publish(fs, &workspace, PLAN, &encoded)?;
+        site_fs.create_dir_all(&workspace)?;
+        publish(site_fs, &workspace, PLAN, &encoded)?;
 
         account.forget_witness(self.epoch)?;
-        unless_missing(fs.unlink(&account.hold_file()))?;
+        unless_missing(site_fs.unlink(&account.hold_file()))?;
         for path in &plan.paths {
             let name = path.file_name().unwrap_or_default();
             unless_missing(fs.rename(path, &path.with_file_name(&plan.bin).join(name)))?;
@@ -161,19 +162,22 @@ impl Removal<'_> {
     /// Moves the bins out of the next user's home, and adds copies of the objects.
     fn keep_aside(&self, plan: &RemovalPlan) -> Result<()> {
         let account = self.account;
-        let fs = &**self.fs();
+        let fs = &**self.site_fs();
         let expires = plan.disposal == Disposal::KeepForHold;
         let label = if expires { format!("{EXPIRING}{}", self.label()) } else { self.label() };
         let aside = store::paths::aside(account.shared.directory.root()).join(label);
         fs.create_dir_all(&aside)?;
+        if let Some(identity) = account.shared.directory.owners.of_account(account.id)? {
+            owners::write_owner(fs, &aside, OWNER, &identity)?;
+        }
 
         let mut kept_in = vec![aside.clone()];
         for (number, bin) in plan.bins().iter().enumerate() {
             let name = format!("roost-deleted-{}-{number}", time::unix_us());
-            if unless_missing(fs.rename(bin, &aside.join(&name))).is_err() {
-                // The bin is on another volume.
+            if unless_missing(account.fs.rename(bin, &aside.join(&name))).is_err() {
+                // The bin is on another volume, or has another owner.
                 note_elsewhere(fs, &aside, &bin.with_file_name(&name))?;
-                fs.rename(bin, &bin.with_file_name(&name))?;
+                account.fs.rename(bin, &bin.with_file_name(&name))?;
                 kept_in.push(bin.with_file_name(name));
             }
         }

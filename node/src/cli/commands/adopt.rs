@@ -67,7 +67,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
     let home = place.home.clone();
     let configured = configured.map_err(|error| AdminError::usage(error.to_string()))?;
 
-    let fs = Arc::clone(&context.running.fs);
+    let fs = services.fs_of(&record);
     let path = args.path.clone();
     let location = context.running.config.mail.location.clone();
     let user = record.user.clone();

@@ -1,7 +1,6 @@
 //! `roost journal show` prints an account's journal records.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use journal::{Entry, JournalItem, JournalListing};
@@ -83,7 +82,7 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Adm
         let incarnation = from.incarnation.unwrap_or_else(|| running.locking.incarnation());
         (Epoch::new(incarnation, from.counter), from.lsn)
     });
-    let fs = Arc::clone(&running.fs);
+    let fs = running.services.fs_of(&record);
     let account = account_id(&record.account);
     let out = context.blocking();
     let json = context.json;

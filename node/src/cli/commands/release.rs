@@ -100,7 +100,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
         return Err(AdminError::try_again(message));
     }
 
-    let fs = Arc::clone(&context.running.fs);
+    let fs = Arc::clone(&one.account.fs);
     let root = args.dir.clone();
     let to = args.to.into();
     let account = Arc::clone(&one.account);
@@ -192,7 +192,7 @@ pub(super) fn describe(snapshot: &Snapshot, written: &Written, to: Format, root:
 /// Reads the GUIDs that the legacy server gave to the user's messages. The account must be open.
 pub(crate) async fn legacy_guids(context: &Context, record: &UserRecord) -> Result<Guids, AdminError> {
     let services = &context.running.services;
-    let fs = Arc::clone(&context.running.fs);
+    let fs = services.fs_of(record);
     let home = services.homes.home(record).map_err(|error| AdminError::usage(error.to_string()))?;
     let guids = services.threads.run_command(move || Guids::read(&*fs, &home)).await?;
     guids.map_err(|error| AdminError::new(ErrorKind::Disk, error.to_string()))

@@ -96,11 +96,14 @@ pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Ad
 type VerifyStateFile = fn(&Home) -> PathBuf;
 
 async fn read_state(context: &Context, home: &Path, note: VerifyStateFile) -> Result<Vec<u8>, AdminError> {
-    let fs = Arc::clone(&context.running.fs);
+    let directory = Arc::clone(&context.running.services.directory);
     let home = home.to_owned();
-    let read = move || match fs.read(&note(&Home::recognise(&*fs, &home)?), STATE_BYTES_MAX) {
-        Err(error) if error.is_not_found() => Ok(Vec::new()),
-        text => text,
+    let read = move || {
+        let fs = directory.fs_in(&home)?;
+        match fs.read(&note(&Home::recognise(&*fs, &home)?), STATE_BYTES_MAX) {
+            Err(error) if error.is_not_found() => Ok(Vec::new()),
+            text => text,
+        }
     };
     let read = context.running.services.threads.run_command(read).await?;
     read.map_err(AdminError::try_again)
@@ -113,9 +116,10 @@ async fn write_state(
     note: VerifyStateFile,
     text: Option<String>,
 ) -> Result<(), AdminError> {
-    let fs = Arc::clone(&context.running.fs);
+    let directory = Arc::clone(&context.running.services.directory);
     let home = home.to_owned();
     let write = move || -> nfs_compat::Result<()> {
+        let fs = directory.fs_in(&home)?;
         let file = note(&Home::recognise(&*fs, &home)?);
         let Some(text) = text else { return fs.unlink(&file) };
         let directory = file.parent().unwrap_or(&home);

@@ -57,7 +57,7 @@ impl MarkReader {
     /// Blocking.
     pub(crate) fn read(&self, entry: &Entry) -> Result<ChangeMark, AccountError> {
         let services = &self.services;
-        let fs = &*services.directory.fs;
+        let fs = &*services.directory.owners.fs_of(entry.record.id());
         let mut facts = Facts { fs, bytes: Vec::new(), newest: Duration::ZERO };
 
         let (bucket, subkey) = witness::key(entry.record.id());

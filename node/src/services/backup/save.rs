@@ -127,7 +127,7 @@ impl AccountSaver {
     async fn read_guids(&self, account: &Account) -> Result<Vec<u8>, AccountError> {
         let services = &self.marks.services;
         let home = account.home().to_owned();
-        let fs = Arc::clone(&services.directory.fs);
+        let fs = Arc::clone(&account.fs);
         Ok(services.threads.run_background(move || Guids::read_lines(&*fs, &home)).await??)
     }
 

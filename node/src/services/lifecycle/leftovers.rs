@@ -68,7 +68,7 @@ impl Services {
         let mut outcome = Ok(());
         for remains in self.list_remains().await? {
             let fs = Arc::clone(&self.directory.fs);
-            let expired = self.threads.run_background(move || remains.expire(&*fs, before)).await?;
+            let expired = self.threads.run_background(move || remains.expire(&fs, before)).await?;
             // Another node may be doing the same.
             if expired.as_ref().is_err_and(|error| !error.is_not_found()) {
                 outcome = expired;

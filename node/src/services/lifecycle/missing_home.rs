@@ -255,7 +255,8 @@ impl Services {
 
 /// `home` has the form of a placement. Blocking.
 fn is_missing(directory: &AccountDirectory, home: &Path) -> nfs_compat::Result<bool> {
-    match directory.fs.fresh_dir_metadata(&directory.absolute(home).join(".roost")) {
+    let home = directory.absolute(home);
+    match directory.fs_in(&home)?.fresh_dir_metadata(&home.join(".roost")) {
         Err(error) if error.is_not_found() => Ok(true),
         found => found.map(|_| false),
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use auth::{UserName, UserRecord};
-use catalog::{Creation, Entry, home_copy};
+use catalog::{Creation, Entry};
 use locking::Locking;
 use model::AccountId;
 use model::user::account_id;
@@ -111,7 +111,8 @@ async fn search(services: &Services, locking: &Locking, is_damaged: bool) -> Res
     }
 
     let left = unplaced(services, locking);
-    if is_damaged || !left.is_empty() {
+    // A user who owns a directory could put any journal into it.
+    if (is_damaged || !left.is_empty()) && !services.directory.owners.is_per_user() {
         let directory = Arc::clone(&services.directory);
         let root = services.homes.root().to_owned();
         services.threads.run_for_site(move || search_tree(&directory, &root, names, &left)).await??;
@@ -213,7 +214,7 @@ fn identify(
     user: Option<&UserRecord>,
     key_of: &dyn Fn(AccountId) -> Option<UserName>,
 ) -> Option<Entry> {
-    if let Some(copy) = home_copy::read(&*directory.fs, home).ok()? {
+    if let Some(copy) = directory.copy_in(home).ok()? {
         return Some(copy);
     }
 
@@ -227,7 +228,7 @@ fn identify(
     }
 
     let user = user.filter(|user| user.account == entry.record.key);
-    let home = Home::recognise(&*directory.fs, home).ok()?;
+    let home = Home::recognise(&*directory.fs_in(home).ok()?, home).ok()?;
     let mail = user.and_then(|user| user.mail.clone());
     entry.placement = Some(directory.placement(&entry, user.map(|user| user.user.clone()), &home, mail));
     entry.record.created = Some(Creation { generation: entry.applied, at_us: 0 });

@@ -37,7 +37,7 @@ impl Services {
         let can_move = on_volume(&self.threads, move || {
             let [from, to] = &homes;
             Ok(directory.journal_in(from).is_ok_and(|found| found == Some(id))
-                && is_vacant(&*directory.fs, to)?)
+                && is_vacant(&*directory.fs_in(to)?, to)?)
         });
         if !can_move.await? || self.has_alias(account).await? {
             return Ok(false);

@@ -77,7 +77,7 @@ impl Owner {
         }
 
         for name in &store.subscriptions {
-            self.subscribe(now, name, true)?;
+            self.adopt_subscription(now, name)?;
         }
         self.recover_later_mail(now)?;
         self.setup.format.mark_adopted().map_err(|error| refused_by_disk(&error))

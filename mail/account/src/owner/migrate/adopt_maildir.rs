@@ -21,7 +21,7 @@ use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
 
 /// Mailbox metadata key that is set until all existing messages are in the journal.
-const ADOPTING_MAILBOX: &str = "/private/vendor/roost/taking-over";
+pub(crate) const ADOPTING_MAILBOX: &str = "/private/vendor/roost/taking-over";
 
 /// The mailbox whose adoption this operation completes, if any.
 pub(crate) fn completed_adoption(op: &Op) -> Option<MailboxId> {
@@ -232,7 +232,7 @@ impl Owner {
     pub(crate) fn adopt_subscriptions(&mut self, now: Now) -> Result<(), Refused> {
         let names = self.setup.format.legacy_subscriptions().map_err(|error| refused_by_disk(&error))?;
         for name in names {
-            self.subscribe(now, &name, true)?;
+            self.adopt_subscription(now, &name)?;
         }
         Ok(())
     }

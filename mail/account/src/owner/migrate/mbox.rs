@@ -70,7 +70,7 @@ impl Owner {
         }
 
         for name in &store.subscriptions(&*fs).map_err(refused)? {
-            self.subscribe(now, name, true)?;
+            self.adopt_subscription(now, name)?;
         }
         Ok(())
     }

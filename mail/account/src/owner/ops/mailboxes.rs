@@ -130,6 +130,23 @@ impl Owner {
     }
 
     pub(crate) fn subscribe(&mut self, now: Now, name: &MailboxName, on: bool) -> Result<Reply, Refused> {
+        if let Some(op) = self.subscription_change(name, on)? {
+            let stamp = self.stamp(now);
+            self.issue(stamp, op);
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Subscribes as another server has, so that a user's action at any site wins (R-ID2).
+    pub(crate) fn adopt_subscription(&mut self, now: Now, name: &MailboxName) -> Result<(), Refused> {
+        if let Some(op) = self.subscription_change(name, true)? {
+            let modseq = self.stamp(now).into();
+            self.issue_at(Stamp::ZERO, modseq, op);
+        }
+        Ok(())
+    }
+
+    fn subscription_change(&mut self, name: &MailboxName, on: bool) -> Result<Option<Op>, Refused> {
         // A subscription is spelled like its mailbox, so that LIST finds it. One to be removed is spelled as it was stored.
         let name = if on {
             self.spelling(name)
@@ -140,15 +157,13 @@ impl Owner {
 
         let state = &self.image.state;
         if state.is_subscribed(name.as_str()) == on {
-            return Ok(Reply::Done);
+            return Ok(None);
         }
         if on && self.image.view_builder.subscriptions(state).len() as u64 >= SUBSCRIPTIONS_MAX {
             return Err(Refused::Limit { what: "subscriptions", limit: SUBSCRIPTIONS_MAX });
         }
 
-        let stamp = self.stamp(now);
-        self.issue(stamp, Op::Subscribe { name: name.as_str().to_owned(), on });
-        Ok(Reply::Done)
+        Ok(Some(Op::Subscribe { name: name.as_str().to_owned(), on }))
     }
 
     /// The account's existing spelling of a name, so that clients cannot create two mailboxes that look the
@@ -312,7 +327,7 @@ impl Owner {
         self.issue_at(stamp, modseq, op);
     }
 
-    fn issue_delete(&mut self, stamp: Stamp, modseq: ModSeq, mailbox: MailboxId) {
+    pub(crate) fn issue_delete(&mut self, stamp: Stamp, modseq: ModSeq, mailbox: MailboxId) {
         let state = &self.image.state;
         let known = state.mailbox(mailbox);
         let observed = known.map_or_else(Vec::new, |mailbox| mailbox.observed_tags());

@@ -26,6 +26,7 @@ use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
 use crate::owner::replica::duplicates::DuplicateCandidate;
+use crate::owner::replica::late_adoption::LateAdoptions;
 use crate::owner::replica::outbound::OutboundBuffer;
 use crate::owner::replica::removal_guard::RemovalGuard;
 use crate::owner::state::writeback_queue::FileInMailbox;
@@ -95,6 +96,7 @@ impl Owner {
             }
         }
 
+        self.repair_late_adoptions(now);
         self.restore_revived(now);
         // Operations applied before the error are kept. The peer resends the rest.
         if !taken && let Some(refused) = refused {
@@ -197,6 +199,7 @@ impl Owner {
             self.note_created(claim.mailbox);
         }
         self.detect_conflicts(&record);
+        self.watch_adoptions(&record);
         self.apply_record(Record { kept: location, ..record });
         if let (Some(entry), Some(stage)) = (entry, staged_in) {
             self.note_staged_in(entry, stage);
@@ -441,10 +444,12 @@ impl Owner {
             format.base(NewBody { entry, epoch, unix_us: now.unix_us, size, wire_size })
         };
         let conflicts = ConflictFinder::find_between(&self.image.state, theirs);
+        let adoptions = self.image.state.adoptions_in_state(theirs);
         let modseq = self.stamp(now).into();
         let merged = self.image.merge(theirs, &before, modseq, &base);
         merged.map_err(|unmerged| Refused::Unavailable(unmerged.to_string()))?;
 
+        self.replication.late_adoptions = LateAdoptions { entries: adoptions, may_have_mailboxes: true };
         self.keep_merged(now, &before);
         self.add_conflicts(theirs.site(), conflicts);
         self.replication.removal_guard = RemovalGuard::default();
@@ -470,6 +475,7 @@ impl Owner {
         let encoded = self.encode_checkpoint()?;
         self.log.raise_high_water(&HighWaterMarks::from_state(&self.image.state));
 
+        self.repair_late_adoptions(now);
         let received: Vec<_> =
             self.image.state.duplicate_candidates().map(|entry| self.merged_candidate(entry)).collect();
         self.reconcile_duplicates(now, &received);

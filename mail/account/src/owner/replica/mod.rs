@@ -6,6 +6,7 @@ pub(crate) mod duplicates;
 pub(crate) mod first_use;
 pub mod inbound;
 pub(crate) mod kept_mail;
+pub(crate) mod late_adoption;
 pub(crate) mod modseq_map;
 pub mod outbound;
 pub mod removal_guard;

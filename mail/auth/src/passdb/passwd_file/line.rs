@@ -133,6 +133,11 @@ fn entry(user: UserName, columns: &[Vec<u8>; COLUMNS], realm: Option<&str>) -> R
     let home = std::str::from_utf8(home.trim_ascii()).map_err(|_| "the home is not UTF-8".to_owned())?;
     let mut entry = PassdbEntry::new(user, Secret::Never);
     entry.extra = fields::parse(extra);
+    for (key, column) in [("uid", uid), ("gid", gid)] {
+        if !column.trim_ascii().is_empty() {
+            entry.extra.entry(key.to_owned()).or_insert_with(|| text(column).trim().to_owned());
+        }
+    }
     fields::apply(&mut entry, home, realm)?;
     Ok(entry)
 }

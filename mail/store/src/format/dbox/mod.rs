@@ -355,6 +355,14 @@ impl Dbox {
         }
     }
 
+    fn copy_spooled(&self, message: &crate::spool::Spooled, base: &str) -> Result<()> {
+        let (temporary, file) = self.writer.lock().create(&self.root.join(STORAGE))?;
+        drop(file);
+        let copied = message.copy(&*self.fs, &temporary, None);
+        let linked = copied.and_then(|()| self.link_standalone(&temporary, base));
+        linked.and(self.fs.unlink(&temporary))
+    }
+
     fn copy_standalone(&self, body: &Body, base: &str) -> Result<()> {
         let (temporary, file) = self.writer.lock().create(&self.root.join(STORAGE))?;
         let copied = self.encoding.write(body, &*file, 0).and_then(|_| file.sync());
@@ -478,7 +486,10 @@ impl BodyStore for Dbox {
 
         match source {
             Source::Spooled { message, date } => {
-                self.link_standalone(message.durable_path()?, base)?;
+                match self.link_standalone(message.durable_path()?, base) {
+                    Err(error) if error.needs_copy() => self.copy_spooled(message, base)?,
+                    linked => linked?,
+                }
                 if let Some(date) = date {
                     self.fs.set_modified(&self.standalone_path(base), unix_time(date))?;
                 }

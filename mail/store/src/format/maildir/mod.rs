@@ -110,7 +110,7 @@ impl Maildir {
     /// Links a spooled message into `tmp`. The base must not be journaled yet.
     fn link_new(&self, mailbox: MailboxId, base: &str, message: &Spooled, date: Option<i64>) -> Result<()> {
         let path = self.mailbox(mailbox)?.lock().tmp(base);
-        if !message.link(&path, date.map(unix_time))? {
+        if !message.link(&*self.fs, &path, date.map(unix_time))? {
             self.linked.lock().insert(mailbox);
         }
         Ok(())
@@ -303,13 +303,11 @@ impl BodyStore for Maildir {
         self.linked.lock().insert(mailbox);
 
         match source {
-            Source::Spooled { message, date } => {
-                self.fs.link(message.durable_path()?, &to)?;
-                if let Some(date) = date {
-                    self.fs.set_modified(&to, unix_time(date))?;
-                }
-                Ok(())
-            }
+            Source::Spooled { message, date } => match self.fs.link(message.durable_path()?, &to) {
+                Err(error) if error.needs_copy() => message.copy(&*self.fs, &to, date.map(unix_time)),
+                Err(error) => Err(error),
+                Ok(()) => date.map_or(Ok(()), |date| self.fs.set_modified(&to, unix_time(date))),
+            },
             Source::Body { body, date } => self.write_body(&to, body, unix_time(date)),
             Source::File(path) => self.fs.link(path, &to),
             Source::Message { mailbox, base } => {

@@ -51,7 +51,7 @@ impl Preview {
         let storage =
             Arc::new(UnservedVolume { homes: homes.clone(), location: config.mail.location.clone() });
         let auth = runtime.block_on(async {
-            Authenticator::new(config.auth.options([0; 32]), Arc::clone(&fs), storage, &open)
+            Authenticator::new(config.auth_options([0; 32]), Arc::clone(&fs), storage, &open)
         });
         let auth = auth.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
 

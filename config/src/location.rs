@@ -34,6 +34,8 @@ pub struct MailLocation {
     pub driver: MailFormat,
     /// The file that holds INBOX. It is set only for mbox.
     pub mbox_inbox: Option<UserPath>,
+    /// The name of a Maildir's directory that holds INBOX, from `INBOX=`, unless that is the root itself.
+    pub inbox_directory: Option<String>,
     pub root: UserPath,
     pub layout: Option<MailLayout>,
     /// Alternative storage, from `ALT=`.
@@ -74,14 +76,6 @@ impl MailLocation {
         };
 
         let path = fields.next().ok_or_else(|| format!("the location has no path; {EXAMPLE}"))?;
-        if driver != MailFormat::Maildir && Path::new(path).ends_with("Maildir") {
-            return Err(
-                "a directory named Maildir is always treated as a Maildir; rename the stores and use \
-             the new name here"
-                    .to_owned(),
-            );
-        }
-
         let root = UserPath::parse(path, scope)?;
         let mbox_inbox = if text.starts_with("mbox:") {
             Some(UserPath::parse(&format!("{}/inbox", path.trim_end_matches('/')), scope)?)
@@ -91,6 +85,7 @@ impl MailLocation {
 
         let mut location = Self {
             mbox_inbox,
+            inbox_directory: None,
             text: text.to_owned(),
             driver,
             root,
@@ -106,6 +101,19 @@ impl MailLocation {
             location.apply_option(option, scope)?;
         }
         Ok(location)
+    }
+
+    fn name_below_root(&self, path: &str, scope: Scope) -> Result<String, String> {
+        let (parent, name) = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
+        let is_inside = UserPath::parse(parent, scope).as_ref() == Ok(&self.root);
+        let is_plain = self.layout.is_none_or(|layout| layout == MailLayout::MaildirPlusPlus);
+        if is_inside && is_plain && !name.contains('%') && !name.trim_start_matches('.').is_empty() {
+            return Ok(name.to_owned());
+        }
+        Err(format!(
+            "INBOX={path} must be directly inside a Maildir++; move it there, or migrate the accounts over IMAP \
+             with `roost dsync`"
+        ))
     }
 
     fn apply_option(&mut self, option: &str, scope: Scope) -> Result<(), String> {
@@ -126,6 +134,10 @@ impl MailLocation {
             ("DIRNAME", "dbox-Mails") | ("MAILBOXDIR", "mailboxes") if !is_maildir => {}
             ("INDEX" | "CONTROL" | "INBOX", path)
                 if UserPath::parse(path, scope).as_ref() == Ok(&self.root) => {}
+            ("INBOX", path) if is_maildir => {
+                self.inbox_directory = Some(self.name_below_root(path, scope)?);
+                self.layout.get_or_insert(MailLayout::MaildirPlusPlus);
+            }
             // A Maildir's UIDs and flags are not in its index, so it can do without one.
             ("INDEX", path) if is_maildir => self.index = UserPath::parse(path, scope).ok(),
             ("INDEX", path) => self.index = Some(UserPath::parse(path, scope)?),
@@ -203,7 +215,7 @@ mod tests {
             ("maildir:~/../all", "below ~/"),
             ("maildir:/var/%2Xu/%u", "not known"),
             ("maildir:/var/%2.256Nu", "%u or %n"),
-            ("mdbox:~/Maildir", "rename"),
+            ("maildir:~/Maildir:INBOX=/var/mail/%u", "inside"),
             ("mdbox:~/mdbox:INDEX=/fast", "%u or %n"),
             ("mdbox:~/mdbox:SUBSCRIPTIONS=other", "beside the mail"),
             ("maildir:~/Maildir:DIRNAME=x", "roost dsync"),

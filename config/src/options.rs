@@ -65,6 +65,7 @@ impl crate::Config {
     /// Builds the options of `auth`. The node stores `decoy_secret` in its state directory.
     pub fn auth_options(&self, decoy_secret: [u8; 32]) -> auth::Options {
         let mut options = self.auth.options(decoy_secret);
+        options.recipient_format = self.lmtp.username_format.as_deref().and_then(Template::of_user);
         if self.mail.owner == crate::FileOwner::RunAs {
             return options;
         }
@@ -73,6 +74,10 @@ impl crate::Config {
             if let PassdbOptions::External(external) = database
                 && matches!(external.driver, ExternalDriver::Pam | ExternalDriver::Passwd)
             {
+                if external.settings.iter().all(|(key, _)| key != "first_valid_uid") {
+                    let first = SecretText::Inline(self.mail.first_valid_uid.to_string());
+                    external.settings.push(("first_valid_uid".to_owned(), first));
+                }
                 external.settings.push((OWN_UIDS_SETTING.to_owned(), SecretText::Inline("yes".to_owned())));
             }
         }

@@ -467,7 +467,7 @@ choices! {
 }
 choices! {
     /// Kinds of dictionaries.
-    DictDriver { Sql = "sql", Redis = "redis", Socket = "socket", File = "file" }
+    DictDriver { Sql = "sql", Redis = "redis", Socket = "socket", File = "file", Directory = "directory" }
 }
 choices! {
     /// The ways to use an account, under Dovecot's names.

@@ -150,6 +150,11 @@ enum Workload {
         #[command(flatten)]
         options: shared::Options,
     },
+    /// Switch two Dovecot backends on NFS to a Roost site under load, and check that nothing is lost
+    Switch {
+        #[command(flatten)]
+        options: shared::switch::SwitchArgs,
+    },
     /// Deliver to new accounts through all nodes at once, and check that each gets one owner
     Newcomers {
         #[command(flatten)]
@@ -222,6 +227,7 @@ fn main() -> anyhow::Result<ExitCode> {
             return Machines::Guests.report(|| shared::json(&options));
         }
         Workload::Shared { options } => print!("{}", shared::table(&options)?),
+        Workload::Switch { options } => return Machines::Guests.report(|| shared::switch::run(&options)),
         Workload::Newcomers { options } => return Machines::Guests.report(|| newcomers::run(&options)),
         Workload::Versions { options } => return Machines::Hosts.report(|| versions::run(&options)),
         Workload::Agent { address } => lab::agent::serve(address)?,

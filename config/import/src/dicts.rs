@@ -33,6 +33,9 @@ impl Importer {
                 Ok(table([("driver", "sql"), ("sql_driver", driver), ("dovecot_file", &self.absolute(file))]))
             }
             ("file", path) => Ok(table([("driver", "file"), ("path", path)])),
+            ("fs", rest) if let Some(path) = rest.strip_prefix("posix:prefix=") => {
+                Ok(table([("driver", "directory"), ("path", path)]))
+            }
             ("redis", arguments) => redis(arguments.split(':').filter_map(|pair| pair.split_once('='))),
             ("proxy", rest) => {
                 let mut parts = rest.rsplit(':');

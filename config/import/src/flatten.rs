@@ -3,6 +3,8 @@
 use dovecot_conf::Block;
 
 use crate::Importer;
+use crate::logins::changes_names;
+use crate::output::Put as _;
 
 /// The protocols that can load plugins and that Roost replaces.
 const PROTOCOLS: [&str; 5] = ["imap", "pop3", "sieve", "lmtp", "lda"];
@@ -59,6 +61,11 @@ impl Importer {
             }
             for plugin in block.take_list("mail_plugins") {
                 self.plugins.extend(names.iter().map(|name| (plugin.clone(), (*name).to_owned())));
+            }
+
+            if block.name == "lmtp" {
+                let format = block.take("auth_username_format");
+                self.out.put_some("lmtp.username_format", format.filter(|format| changes_names(format)));
             }
 
             let is_own =

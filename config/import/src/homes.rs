@@ -1,6 +1,6 @@
-//! Finds the mail root, the users' homes and the system user who owns them.
+//! Finds the mail root and the users' homes.
 //!
-//! Dovecot has no single setting for any of these. They can also be in static fields, in a passwd-file, in the
+//! Dovecot has no single setting for either. They can also be in static fields, in a passwd-file, in the
 //! text of a query, or only in a database.
 
 use std::collections::BTreeSet;
@@ -11,7 +11,6 @@ use auth::passdb::Lookup;
 use auth::variables::Template;
 use config::MailLocation;
 use nix::sys::statfs::{NFS_SUPER_MAGIC, statfs};
-use nix::unistd::{Gid, Group, Uid, User};
 use toml::Table;
 
 use crate::mail::without_user_field;
@@ -19,13 +18,11 @@ use crate::output::{Put as _, render, table};
 use crate::{Importer, read_file};
 
 const SAMPLE_USERS: usize = 20;
-const MIGRATE_UIDS: &str = "Roost serves all mail under one uid. Create a mail user, set node.run_as, and chown the \
-    stores to it, or copy the mail from the running Dovecot with `roost dsync`";
 
 /// A user's fields by name. In a row without `user`, the values are templates for all users.
-type Row = auth::passdb::UserFields;
+pub(crate) type Row = auth::passdb::UserFields;
 
-fn is_on_nfs(directory: &Path) -> bool {
+pub(crate) fn is_on_nfs(directory: &Path) -> bool {
     statfs(directory).is_ok_and(|found| found.filesystem_type() == NFS_SUPER_MAGIC)
 }
 
@@ -83,11 +80,13 @@ impl Importer {
         let root = common
             .or(default.or(homes.first().map(|(home, _)| *home)).map(|path| root_above(path, None, stores)));
         let root = root.or_else(|| self.root_of_scripts());
-        let owner = self.run_as(&rows, &global, root.as_deref());
-        let root = root
-            .filter(|root| root.parent().is_some())
-            .or(owner.map(|user| user.dir).filter(|home| home.is_dir() && home.parent().is_some()));
-
+        let root = if self.has_own_uids(&rows) {
+            Some(self.use_own_uids(&global, root.as_deref()))
+        } else {
+            let owner = self.run_as(&rows, &global, root.as_deref());
+            root.filter(|root| root.parent().is_some())
+                .or(owner.map(|user| user.dir).filter(|home| home.is_dir() && home.parent().is_some()))
+        };
         self.put_root(root.as_deref());
 
         let pattern =
@@ -207,52 +206,6 @@ impl Importer {
             };
             Some(source.list().ok()?.iter().take(SAMPLE_USERS).filter_map(fetch).collect())
         })
-    }
-
-    fn run_as(&mut self, rows: &[Row], global: &Row, root: Option<&Path>) -> Option<User> {
-        let find = |name: &str| {
-            name.parse()
-                .map_or_else(|_| User::from_name(name), |uid| User::from_uid(Uid::from_raw(uid)))
-                .ok()
-                .flatten()
-        };
-        let uids: BTreeSet<&String> = rows.iter().filter_map(|row| row.get("uid")).collect();
-        let names: BTreeSet<String> =
-            uids.into_iter().map(|uid| find(uid).map_or_else(|| uid.clone(), |user| user.name)).collect();
-
-        let is_system = |entry: &mut Table| {
-            entry.text_at("driver") == Some("passwd") && entry.at("override_fields.uid").is_none()
-        };
-        if names.len() > 1 || self.userdbs().any(is_system) {
-            self.unsupported("userdb: a separate uid for each user", MIGRATE_UIDS);
-        }
-
-        let of_root = root.and_then(|root| root.metadata().ok()).filter(|root| root.uid() != 0);
-        let of_users = if names.len() == 1 { names.first() } else { None };
-        let uid =
-            of_users.or(global.get("uid")).cloned().or(of_root.as_ref().map(|root| root.uid().to_string()));
-        let Some(uid) = uid else {
-            self.note("mail_uid", "the owner of the mail is not known; set node.run_as");
-            return None;
-        };
-
-        let user = find(&uid);
-        let is_primary = |gid: &String| {
-            let gid = gid.parse().ok().map(Gid::from_raw).or_else(|| Some(Group::from_name(gid).ok()??.gid));
-            user.as_ref().is_some_and(|user| Some(user.gid) == gid)
-        };
-        let gid = rows
-            .iter()
-            .chain([global])
-            .find_map(|row| row.get("gid").cloned())
-            .or(of_root.map(|root| root.gid().to_string()));
-
-        let name = user.as_ref().map_or(uid, |user| user.name.clone());
-        self.out.put(
-            "node.run_as",
-            gid.filter(|gid| !is_primary(gid)).map_or(name.clone(), |gid| format!("{name}:{gid}")),
-        );
-        user
     }
 }
 

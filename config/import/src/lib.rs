@@ -21,6 +21,7 @@ mod listeners;
 mod logins;
 mod mail;
 mod output;
+mod owners;
 mod quota;
 mod replica;
 mod scripts;

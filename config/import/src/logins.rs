@@ -7,7 +7,7 @@ use crate::Importer;
 use crate::output::Put as _;
 use crate::values::{bytes, duration, milliseconds, text};
 
-/// Roost has no command that empties the cache, so this bounds how long a locked user can still log in.
+/// This bounds how long a locked user can still log in.
 const CACHE_MS_MAX: u64 = 60_000;
 /// Dovecot's default, on which queries and deny lists rely.
 const USERNAME_CHARS: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_@";

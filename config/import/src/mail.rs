@@ -64,8 +64,30 @@ impl Importer {
             self.other_namespace(namespace, &separator);
         }
 
+        self.name_escape();
+        self.attribute_file();
         self.protocol_settings();
         self.storage();
+    }
+
+    fn name_escape(&mut self) {
+        let escape = self.conf.take_any(&["listescape_char", "mailbox_list_storage_escape_char"]);
+        let has_plugin = self.has_plugin("listescape");
+        if has_plugin || self.is_2_4 {
+            self.out.put_some("mail.name_escape", escape.or_else(|| has_plugin.then(|| "\\".to_owned())));
+        }
+    }
+
+    fn attribute_file(&mut self) {
+        if let Some(path) = self.conf.get("mail_attribute_dict").and_then(|uri| uri.strip_prefix("file:")) {
+            self.out.put("mail.attribute_file", path);
+            self.conf.remove("mail_attribute_dict");
+        }
+
+        let attributes = self.conf.blocks.iter_mut().filter(|block| block.kind == "mail_attribute");
+        let files = attributes.flat_map(|block| &mut block.blocks).filter(|dict| dict.name == "file");
+        let path = files.filter_map(|dict| dict.take_any(&["path", "file_path"])).next();
+        self.out.put_some("mail.attribute_file", path);
     }
 
     /// Converts a mailbox name as clients see it to Roost's own form.

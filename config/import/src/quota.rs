@@ -21,10 +21,7 @@ impl Importer {
         }
 
         if !self.loads("lmtp", "quota") && !self.loads("lda", "quota") {
-            self.unsupported(
-                "mail_plugins: quota",
-                "it was not loaded for deliveries; mail for a full account now bounces",
-            );
+            self.out.put("quota.limits_deliveries", false);
         }
 
         if let Some(root) = self.conf.take("quota") {

@@ -58,7 +58,6 @@ fn each_loss_is_named_with_its_consequence_and_without_its_value() {
         ("invented = hunter2", "invented: Roost has no equivalent"),
         ("mail_plugins = mail_crypt;plugin {;mail_crypt_global_private_key = hunter2;}", "PEM files"),
         ("mail_plugins = $mail_plugins fts;plugin {;fts_tika = hunter2;}", "attachments"),
-        ("userdb {;driver = passwd;}", "separate uid"),
         ("namespace {;prefix = Virtual.;location = virtual:~/virtual;}", "virtual mailboxes"),
         ("auth_ssl_require_client_cert = yes", "not enforced"),
         ("auth_mechanisms = plain gssapi", "gssapi"),

@@ -15,7 +15,7 @@ section! {
     Dict requires ["name", "driver"] {
         /// The name by which other keys refer to the dictionary.
         name: String = String::new(),
-        /// "sql", "redis", "socket" (Dovecot's dict protocol) or "file".
+        /// "sql", "redis", "socket" (Dovecot's dict protocol), "file", or "directory" (a file for each key).
         driver: DictDriver = DictDriver::Sql,
         /// sql, redis: the servers, in order of preference.
         url: Option<Vec<DatabaseUrl>> = None,
@@ -25,7 +25,7 @@ section! {
         sql_driver: Option<String> = None,
         /// redis: text in front of every key.
         prefix: Option<String> = None,
-        /// socket, file: the path. That of a file may contain ~, %u, %n and %d.
+        /// socket, file, directory: the path. That of a file may contain ~, %u, %n and %d.
         path: Option<UserPath> = None,
         /// socket: the dictionary's name at the server. Defaults to name.
         remote_name: Option<String> = None,
@@ -57,7 +57,7 @@ impl DictDriver {
             Self::Sql => &["url", "dovecot_file", "sql_driver", "map"],
             Self::Redis => &["url", "prefix"],
             Self::Socket => &["path", "remote_name"],
-            Self::File => &["path"],
+            Self::File | Self::Directory => &["path"],
         }
     }
 }

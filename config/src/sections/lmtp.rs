@@ -17,5 +17,7 @@ section! {
         create_detail_mailboxes: bool = true,
         /// Whether a mailbox that a delivery creates is also subscribed.
         subscribe_mailboxes: bool = false,
+        /// Rewrites a recipient's address to a user name, such as "%n" for system users. Logins are not affected.
+        username_format: Option<String> = None,
     }
 }

@@ -20,6 +20,8 @@ section! {
         /// Whether delivery to a full account fails temporarily (452), so that the MTA retries, instead of
         /// bouncing (552).
         full_tempfail: bool = false,
+        /// With `false`, delivered mail is stored even in a full account. Clients still cannot add any.
+        limits_deliveries: bool = true,
         /// The grace as a size. It replaces grace_percent.
         grace: Option<Size> = None,
         /// Defaults for the fields quota_rule, quota_rule2 and so on, such as "Trash:storage=+100M".

@@ -17,10 +17,10 @@ use crate::lab::{Guest, GuestProcess, Lab, MOUNT_POINT};
 use crate::server::{passwd_file, password, user};
 
 const UP_WITHIN: Duration = Duration::from_secs(60);
-const CONFIG: &str = "dovecot.conf";
-const USERS: &str = "users";
+pub(super) const CONFIG: &str = "dovecot.conf";
+pub(super) const USERS: &str = "users";
 /// The settings recommended by `https://doc.dovecot.org/2.3/configuration_manual/nfs/`.
-const ADVISED: &str =
+pub(super) const ADVISED: &str =
     "mmap_disable = yes\nmail_fsync = always\nmail_nfs_storage = yes\nmail_nfs_index = yes\n";
 
 pub(super) struct Dovecots {

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use testkit::client::imap::Imap;
@@ -55,17 +56,22 @@ struct Worker<'a> {
     account: usize,
     name: String,
     rng: SeedRng,
-    until: Instant,
+    is_running: &'a AtomicBool,
     ledger: &'a Mutex<Ledger>,
 }
 
 pub(super) fn run(seed: u64, servers: [Ipv4Addr; 2], accounts: usize, lasting: Duration) -> Ledger {
+    run_during(seed, &vec![servers; accounts], |_| std::thread::sleep(lasting))
+}
+
+/// Runs the clients until `work` returns. Each account is used through its two addresses in `routes`.
+pub(super) fn run_during(seed: u64, routes: &[[Ipv4Addr; 2]], work: impl FnOnce(&Mutex<Ledger>)) -> Ledger {
     let ledger = Mutex::new(Ledger::default());
-    let until = Instant::now() + lasting;
+    let is_running = AtomicBool::new(true);
     std::thread::scope(|scope| {
         let mut number = 0;
-        for (server, at) in servers.iter().zip(1..) {
-            for account in 0..accounts {
+        for (account, servers) in routes.iter().enumerate() {
+            for (server, at) in servers.iter().zip(1..) {
                 for delivers in [true, true, false, false] {
                     number += 1;
                     let mut worker = Worker {
@@ -73,13 +79,16 @@ pub(super) fn run(seed: u64, servers: [Ipv4Addr; 2], accounts: usize, lasting: D
                         account,
                         name: format!("s{seed}-{at}-{number}"),
                         rng: SeedRng::substream(seed, number),
-                        until,
+                        is_running: &is_running,
                         ledger: &ledger,
                     };
                     scope.spawn(move || worker.work(delivers));
                 }
             }
         }
+
+        work(&ledger);
+        is_running.store(false, Ordering::Relaxed);
     });
     ledger.into_inner()
 }
@@ -90,7 +99,7 @@ impl Worker<'_> {
     }
 
     fn is_running(&self) -> bool {
-        Instant::now() < self.until
+        self.is_running.load(Ordering::Relaxed)
     }
 
     /// Pauses briefly, to imitate the pace of users and MTAs.

@@ -12,6 +12,7 @@
 
 pub mod dovecot;
 mod load;
+pub mod switch;
 mod tally;
 
 use std::fmt::Write as _;

@@ -44,3 +44,15 @@ fn external_maildir_changes_reach_every_node_in_time() -> anyhow::Result<()> {
 fn one_tree_has_one_site() -> anyhow::Result<()> {
     run_jepsen("trees", &[])
 }
+
+#[test]
+#[ignore = "soak: boots NFS guests"]
+fn dovecot_backends_become_a_site_under_load() -> anyhow::Result<()> {
+    run_jepsen("switch", &[])
+}
+
+#[test]
+#[ignore = "soak: boots NFS guests"]
+fn backends_with_a_uid_for_each_user_become_a_site() -> anyhow::Result<()> {
+    run_jepsen("switch", &["--format", "maildir", "--own-uids"])
+}

@@ -15,6 +15,7 @@
 //! ROOT/.roost/transfers/      mail on its way from a deleted account to another
 //! ROOT/.roost/aside/          files of deleted accounts that could not be read
 //! HOME/Maildir/               a Maildir store (or HOME itself, if that is a Maildir)
+//! HOME/Maildir.roost/         the Maildir of a converted account whose adopted dbox is named Maildir
 //! HOME/mdbox/, HOME/sdbox/    an mdbox or sdbox store
 //! HOME/mdbox.roost/           new mail next to an adopted mdbox; likewise sdbox.roost/
 //! HOME/objects/               the subscriptions and markers of an account in object storage
@@ -24,6 +25,7 @@
 //! HOME/.roost/c/              checkpoints
 //! HOME/.roost/p/              checkpoint pages for other nodes
 //! HOME/.roost/location        the store's location, if set by `mail.location`
+//! HOME/.roost/retaken         the UIDs of an adopted dbox up to which later mail was copied
 //! HOME/.roost/scanned         the directory times and the sweep's schedule, for the next owner
 //! HOME/.roost/hold/           removed bodies, kept until no reader can be using them
 //! ```
@@ -35,6 +37,7 @@ use nfs_compat::{Error, Fs, Result};
 
 use crate::bucket::Bucket;
 use crate::dovecot::{Layout, Location, MboxStore, ScriptPaths, StoreKind, names};
+use crate::format::maildir::{NameEscape, Tree};
 use crate::location;
 use crate::transform::Encoding;
 
@@ -52,6 +55,9 @@ pub struct StorageOptions {
     /// Whether a new account keeps its messages in the bucket.
     pub prefers_objects: bool,
     pub mbox: Option<MboxStore>,
+    pub name_escape: NameEscape,
+    /// The file in which Dovecot has kept the account's METADATA.
+    pub attributes: Option<PathBuf>,
 }
 
 /// Paths of one account.
@@ -84,7 +90,11 @@ impl Home {
             });
         }
 
-        let inner = home.join("Maildir");
+        let mut inner = home.join("Maildir");
+        let is_dbox = configured.as_ref().is_some_and(|at| at.kind != StoreKind::Maildir && at.root == inner);
+        if is_dbox && !fs.exists(&inner.join("cur"))? {
+            inner.set_extension("roost");
+        }
         let is_inside = fs.exists(&inner)?;
         let itself = !is_inside && fs.exists(&home.join("cur"))?;
         let maildir = if itself { home.to_owned() } else { inner };
@@ -117,6 +127,10 @@ impl Home {
 
     pub fn maildir(&self) -> &Path {
         &self.maildir
+    }
+
+    pub fn tree(&self) -> Tree<'_> {
+        Tree { root: &self.maildir, escape: self.storage.name_escape }
     }
 
     /// True if the Maildir existed when the layout was detected.

@@ -19,6 +19,11 @@ pub(crate) const QUOTA: [Column<'_>; 5] =
     [("root", "Quota name"), ("type", "Type"), ("value", "Value"), ("limit", "Limit"), ("percent", "%")];
 pub(crate) const ACL: [Column<'_>; 3] = [("id", "ID"), ("global", "Global"), ("rights", "Rights")];
 pub(crate) const MAILBOX: Column<'_> = ("mailbox", "mailbox");
+pub(crate) const DICT: [Column<'_>; 2] = [("key", "key"), ("value", "value")];
+
+pub(crate) fn dict_rows(found: super::dicts::DictEntries) -> Rows {
+    found.entries.into_iter().map(|(key, value)| vec![key, value]).collect()
+}
 
 pub(crate) fn to_json(columns: &[Column<'_>], rows: &[Vec<String>]) -> Value {
     let object = |row: &Vec<String>| {

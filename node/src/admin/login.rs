@@ -123,3 +123,29 @@ impl SiteOperation for LookUpUsers {
         Ok(FoundUsers { users: [(record.user.to_string(), fields)].into() })
     }
 }
+
+/// Empties the cache of the user databases on every node. Each node's share is its [`CacheFlushed`].
+#[derive(Serialize)]
+pub(crate) struct FlushAuthCache;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CacheFlushed {
+    pub(crate) entries: usize,
+}
+
+impl SiteOperation for FlushAuthCache {
+    type Reply = CacheFlushed;
+    const COMMAND: &str = "auth flush";
+
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        let mut entries = context.running.services.auth.flush_cache();
+        if context.forwarded().is_none() {
+            for reply in context.ask_other_nodes::<CacheFlushed>(self).await {
+                let failed =
+                    |why| AdminError::try_again(format!("node {} keeps its cache: {why}", reply.node));
+                entries += reply.result.map_err(failed)?.entries;
+            }
+        }
+        Ok(CacheFlushed { entries })
+    }
+}

@@ -403,3 +403,30 @@ impl AccountOperation for UndeleteMailbox {
         Ok(MailboxRestored { mailbox: name.to_string(), messages })
     }
 }
+
+#[derive(Serialize)]
+pub(crate) struct GetMailboxPath {
+    pub(crate) name: MailboxName,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MailboxPath {
+    pub(crate) path: String,
+}
+
+impl AccountOperation for GetMailboxPath {
+    type Reply = MailboxPath;
+    const COMMAND: &str = "mailbox path";
+    const OPERANDS: &[&str] = &["name"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let account = context.open(&user.record).await?.account;
+        let name = self.name.clone();
+        let found =
+            context.running.services.threads.run_command(move || account.directory_of(&name)).await??;
+
+        let what = "only a Maildir has a directory for each mailbox";
+        let path = found.ok_or_else(|| AdminError::new(ErrorKind::Data, what))?;
+        Ok(MailboxPath { path: std::path::absolute(path)?.display().to_string() })
+    }
+}

@@ -15,6 +15,7 @@ pub(crate) mod backup;
 pub(crate) mod cluster;
 mod context;
 pub(crate) mod deletion;
+pub(crate) mod dicts;
 pub(crate) mod doveadm;
 mod error;
 pub(crate) mod health;

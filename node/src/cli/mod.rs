@@ -108,9 +108,12 @@ pub(crate) enum Command {
     /// Manage app passwords
     #[command(subcommand)]
     Password(commands::password::PasswordCommand),
-    /// Test a login, or look a user up
+    /// Test a login, look a user up, or empty the cache of the user databases
     #[command(subcommand)]
     Auth(commands::auth::AuthCommand),
+    /// Read and change the configured dictionaries
+    #[command(subcommand)]
+    Dict(commands::dict::DictCommand),
     /// List live sessions
     Who(commands::who::WhoArgs),
     /// Disconnect a user's sessions
@@ -272,6 +275,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
             .map_err(AdminError::try_again),
         command @ (Command::Config(commands::config::ConfigCommand::Reload)
         | Command::Auth(_)
+        | Command::Dict(_)
         | Command::Password(_)
         | Command::Who(_)
         | Command::Kick(_)
@@ -322,6 +326,8 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         }
         Command::Password(command) => commands::password::run(context, command).await,
         Command::Who(args) => commands::who::run(context, &args).await,
+        Command::Auth(commands::auth::AuthCommand::Flush) => commands::auth::flush(context).await,
+        Command::Dict(command) => commands::dict::run(context, command).await,
         Command::Kick(args) => commands::kick::run(context, &args).await,
         Command::Mailbox(command) => commands::mailbox::run(context, command).await,
         Command::Acl(command) => commands::acl::run(context, command).await,

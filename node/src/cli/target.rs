@@ -89,6 +89,7 @@ impl Command {
             | Self::Doveadm(_)
             | Self::Rehearse(_)
             | Self::Auth(_)
+            | Self::Dict(_)
             | Self::Deliver(_)
             | Self::Who(_)
             | Self::Kick(_)
@@ -117,6 +118,7 @@ impl Command {
                 !matches!(command, Retry(_) | Conflicts(_) | Home(_))
             }
             Self::Backup(command) => command.is_share(),
+            Self::Auth(command) => matches!(command, super::commands::auth::AuthCommand::Flush),
             Self::Cluster(command) => matches!(command, cluster::ClusterCommand::Status),
             Self::Demo(_)
             | Self::Serve(_)
@@ -125,7 +127,7 @@ impl Command {
             | Self::Pw(_)
             | Self::Doveadm(_)
             | Self::Rehearse(_)
-            | Self::Auth(_)
+            | Self::Dict(_)
             | Self::Deliver(_)
             | Self::Mailbox(_)
             | Self::Acl(_)

@@ -91,6 +91,8 @@ pub struct Filter {
     pub(crate) other_accounts: Option<Weak<dyn OtherAccounts>>,
     /// Whether mail for an account that is over quota is deferred instead of rejected.
     full_tempfail: bool,
+    /// `quota.limits_deliveries`.
+    enforces_quota: bool,
     spool: Arc<Spool>,
     threads: Arc<IoPool>,
 }
@@ -203,6 +205,7 @@ impl Filter {
             other_accounts: None,
             hooks: None,
             full_tempfail: config.quota.full_tempfail,
+            enforces_quota: config.quota.limits_deliveries,
             spool,
             threads,
             lmtp: config.lmtp.clone(),
@@ -238,6 +241,7 @@ impl Filter {
         envelope: Option<&Envelope>,
         report: &DeliveryReport,
     ) -> Result<(), DeliveryError> {
+        let append = Append { ignores_quota: append.ignores_quota || !self.enforces_quota, ..append };
         self.filter_and_store(account, append, envelope, report)
             .await
             .map_err(|why| why.with_tempfail(self.full_tempfail))

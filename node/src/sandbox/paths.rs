@@ -94,11 +94,15 @@ impl AllowedPaths {
         self.writable
             .extend(stores.chain(dicts).filter_map(UserPath::common_prefix).flat_map(|path| around(&path)));
 
+        let directories = dict.iter().filter(|dict| dict.driver == DictDriver::Directory);
+        self.writable.extend(directories.filter_map(|dict| dict.path.as_ref()?.fixed()));
+
         let indexes =
             acl.namespace.iter().flat_map(|namespace| &namespace.private_index).chain(&acl.private_index);
         let sides =
             mail.location.iter().chain(&public).flat_map(|at| [&at.index, &at.control, &at.list_index]);
-        let read_only = indexes.chain(sides.flatten()).chain(&mail.attachment_dir);
+        let read_only =
+            indexes.chain(sides.flatten()).chain(&mail.attachment_dir).chain(&mail.attribute_file);
         self.readable.extend(read_only.filter_map(UserPath::common_prefix));
 
         let on_imap = sieve.imap.iter().flat_map(|entry| [&entry.before, &entry.after]).flatten();

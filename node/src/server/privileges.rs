@@ -84,8 +84,8 @@ pub fn become_node(
 }
 
 impl RunAs {
-    pub fn has_uid(self, uid: u32) -> bool {
-        self.uid.as_raw() == uid
+    pub fn uid(self) -> u32 {
+        self.uid.as_raw()
     }
 
     /// Makes this user the owner of a directory that is empty and owned by root, as a newly created one is.

@@ -20,6 +20,10 @@ const CACHE_KEY: &str = "cache-key";
 pub const UNREADABLE: &str =
     "none of mail.encryption.private_keys matches public_key, so new mail is stored but cannot be read";
 
+pub(crate) fn name_escape(config: &Config) -> store::format::maildir::NameEscape {
+    store::format::maildir::NameEscape(config.mail.name_escape.as_ref().and_then(|text| text.chars().next()))
+}
+
 pub(super) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStorage> {
     let encoding = encoding(config, keys).map_err(Misconfigured::of)?;
     if !encoding.can_read_back() {
@@ -31,6 +35,8 @@ pub(super) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStora
         bucket: bucket(config, keys).map_err(Misconfigured::of)?,
         adoption: config.mail.adopt,
         attachment_dir: config.mail.attachment_dir.clone(),
+        attribute_file: config.mail.attribute_file.clone(),
+        name_escape: name_escape(config),
         deletes_missing_homes: config.mail.missing_home == config::MissingHome::Delete,
         prefers_objects: config.mail.format == config::MailFormat::Objects,
         retention: config.retention.0.clone(),

@@ -115,6 +115,9 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
             "write a format that leaves its own result unchanged, such as \"%n\"",
         );
     }
+    if config.lmtp.username_format.as_deref().is_some_and(|format| Template::of_user(format).is_none()) {
+        reader.complain_at("lmtp.username_format", "use only %u, %n and %d");
+    }
     if let Err(error) = Template::parse(&config.auth.last_login_key) {
         reader.complain_at("auth.last_login_key", error.to_string());
     }

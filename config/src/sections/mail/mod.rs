@@ -40,7 +40,7 @@ section! {
         /// With "objects", old mail moves to [mail.objects] instead.
         alternative: Option<Alternative> = None,
         /// Dovecot's mail_location, needed only if existing stores are not in the default places. Supports
-        /// LAYOUT=, ALT=, INDEX=, CONTROL= and LISTINDEX=, as in "mdbox:~/store:ALT=/old/%d/%n". It applies to accounts that have a store
+        /// LAYOUT=, ALT=, INBOX=, INDEX=, CONTROL= and LISTINDEX=, as in "mdbox:~/store:ALT=/old/%d/%n". It applies to accounts that have a store
         /// at that location and have never had mail in another store.
         /// For mbox files, write "mbox:~/mail:INBOX=/var/mail/%u".
         location: Option<MailLocation> = None,
@@ -48,6 +48,11 @@ section! {
         create_at_location: bool = false,
         /// Dovecot's mail_attachment_dir, for the mdbox and sdbox stores that have attachments there.
         attachment_dir: Option<UserPath> = None,
+        /// The file of Dovecot's mail_attribute_dict, such as "~/attributes". Its METADATA is adopted with the mailboxes.
+        attribute_file: Option<UserPath> = None,
+        /// The escape character of Dovecot's listescape plugin, usually a backslash. With it, the names in a
+        /// Maildir can contain dots. Must be the same on all nodes of a site.
+        name_escape: Option<String> = None,
         /// With "automatic", another server's store is adopted when its account is first used. With "manual", it
         /// is left alone until `roost adopt`, and its user's logins and mail are deferred.
         adopt: Adoption = Adoption::Automatic,
@@ -139,6 +144,11 @@ impl Mail {
 }
 
 pub(super) fn check(mail: &Mail, reader: &mut Reader<'_>) {
+    let is_escape = |text: &str| text.len() == 1 && "\\^#=+!".contains(text);
+    if mail.name_escape.as_deref().is_some_and(|text| !is_escape(text)) {
+        reader.complain_at("mail.name_escape", "write one of the characters \\ ^ # = + !");
+    }
+
     if mail.alternative_volume().is_some_and(|other| are_nested(other, &mail.root)) {
         let advice = "mail.alternative and mail.root must not contain each other; choose a directory on \
              another volume";

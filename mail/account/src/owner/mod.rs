@@ -168,6 +168,8 @@ struct AdoptionState {
     /// True if the previous server's subscription list could not be read during adoption.
     subscriptions_unreadable: bool,
     waiting: WaitingFolders,
+    /// The previous server's METADATA for the mailboxes that are not adopted yet, once it has been read.
+    attributes: Option<store::dovecot::attributes::LegacyAttributes>,
 }
 
 /// The uncommitted records and staged bodies of the current batch.

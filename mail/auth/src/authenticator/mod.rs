@@ -65,6 +65,8 @@ pub struct Options {
     pub master_separator: String,
     /// Rewrites each name before it is looked up.
     pub username_format: Option<Template>,
+    /// Rewrites a recipient's address after that, for LMTP.
+    pub recipient_format: Option<Template>,
     /// The characters that the name of a login or a recipient may have. Empty allows all.
     pub username_chars: String,
     /// How long a row from SQL or LDAP is reused.
@@ -94,6 +96,7 @@ impl Default for Options {
             public: Vec::new(),
             master_separator: "*".to_owned(),
             username_format: None,
+            recipient_format: None,
             username_chars: String::new(),
             cache: Duration::ZERO,
             mechanisms: vec![Mechanism::Plain, Mechanism::Login, Mechanism::ScramSha256],
@@ -242,6 +245,7 @@ pub struct Authenticator {
     lookups: Arc<Semaphore>,
     master_separator: String,
     username_format: Option<Template>,
+    recipient_format: Option<Template>,
     username_chars: String,
     mechanisms: Vec<Mechanism>,
     default_realm: Option<String>,
@@ -278,6 +282,7 @@ impl Authenticator {
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             master_separator: options.master_separator,
             username_format: options.username_format,
+            recipient_format: options.recipient_format,
             username_chars: options.username_chars,
             mechanisms: options.mechanisms,
             plaintext: options.plaintext_without_tls,
@@ -387,6 +392,13 @@ impl Authenticator {
         } else {
             None
         }
+    }
+
+    /// Empties the caches of the databases, and returns how many rows they had.
+    pub fn flush_cache(&self) -> usize {
+        let UserResolver { passdbs, userdbs, masters, denied, .. } = &*self.users;
+        let all = [passdbs, userdbs, masters, denied].into_iter().flatten();
+        all.map(|database| database.driver.flush_cache()).sum()
     }
 
     /// Lists one user for each account, from all databases that support listing.

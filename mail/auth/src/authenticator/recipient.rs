@@ -21,6 +21,8 @@ impl Authenticator {
         service: &'static str,
     ) -> Result<Option<UserRecord>, Unavailable> {
         let names = [address].into_iter().chain(bare).filter_map(|name| self.client_name(name));
+        let format = self.recipient_format.as_ref().filter(|_| service == "lmtp");
+        let names = names.filter_map(|name| format.map_or(Some(name.clone()), |format| format.rename(name)));
         let lookups = names.map(|name| Lookup::by_service(name, service)).collect();
         self.resolve(move |users| users.recipient(lookups)).await
     }

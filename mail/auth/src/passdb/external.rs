@@ -268,6 +268,10 @@ impl Passdb for ExternalDatabase {
         Ok(Some(entry))
     }
 
+    fn flush_cache(&self) -> usize {
+        std::mem::take(&mut *self.cache.lock()).len()
+    }
+
     fn refresh(&self, lookup: &Lookup) -> Result<bool, Unavailable> {
         let Some(row) = self.cache_key(lookup).and_then(|key| self.cached(&key)) else { return Ok(false) };
 

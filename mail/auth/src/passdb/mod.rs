@@ -220,6 +220,10 @@ pub trait Passdb: Send + Sync {
     fn refresh(&self, _lookup: &Lookup) -> Result<bool, Unavailable> {
         Ok(false)
     }
+    /// Forgets all cached rows, and returns their number.
+    fn flush_cache(&self) -> usize {
+        0
+    }
     /// Returns all users who have the same home as this one, in database order. Empty if the home is not
     /// shared.
     fn users_sharing_home(&self, _user: &UserName) -> Result<Arc<[PassdbEntry]>, Unavailable> {

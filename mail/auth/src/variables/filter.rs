@@ -25,6 +25,7 @@ pub(super) enum Filter {
         length: isize,
     },
     Default(String),
+    Condition(super::condition::Condition),
     Digest(Algorithm),
     /// The string hash of the ELF format.
     ElfHash,
@@ -157,6 +158,7 @@ impl Filter {
                 vec![Self::substring(offset, length)?]
             }
             ("default", value) => vec![Self::Default(value.trim_matches(['\'', '"']).to_owned())],
+            ("if", arguments) => vec![Self::Condition(super::condition::Condition::of_call(arguments)?)],
             (name, "") => vec![Self::digest(name)?],
             _ => return None,
         })
@@ -182,6 +184,7 @@ impl Filter {
             Self::Default(default) => {
                 change(value, &|text| if text.is_empty() { default.clone() } else { text.to_owned() })
             }
+            Self::Condition(condition) => change(value, &|text| condition.choose(text).to_owned()),
             Self::Pad(width) => change(value, &|text| format!("{text:0>width$}")),
             Self::Text => Value::Text(value.into_text()),
             Self::Substring { offset, length } => value.part(*offset, *length),

@@ -5,6 +5,7 @@
 //! - An unknown variable is an error when the text is parsed. It never expands to nothing.
 //! - A value is never scanned for further variables.
 
+mod condition;
 mod filter;
 
 use std::collections::BTreeMap;
@@ -149,6 +150,10 @@ impl Variable {
 
     /// Parses `[[OFFSET.]WIDTH][MODIFIERS]`, followed by a letter, by `{HASH:NAME}` or by `{NAME | FILTER ...}`.
     fn parse(text: &str) -> Option<(Self, &str)> {
+        if let Some(operands) = text.strip_prefix("{if;%") {
+            return Self::parse_condition(operands);
+        }
+
         let (range, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && !".-".contains(c))?);
         let (modifiers, rest) = rest.split_at(rest.find(|c| !filter::MODIFIERS.contains(c))?);
         let (expression, rest) = match rest.strip_prefix('{') {
@@ -168,6 +173,15 @@ impl Variable {
         }
         filters.extend(Filter::of_modifiers(range, modifiers)?);
         Some((Self { source, filters }, rest))
+    }
+
+    /// Parses `VARIABLE;OPERATOR;VALUE;THEN;ELSE}`.
+    fn parse_condition(text: &str) -> Option<(Self, &str)> {
+        let (mut variable, rest) = Self::parse(text)?;
+        let (operands, rest) = rest.strip_prefix(';')?.split_once('}')?;
+        let condition = condition::Condition::new(&operands.split(';').collect::<Vec<_>>())?;
+        variable.filters.push(Filter::Condition(condition));
+        Some((variable, rest))
     }
 
     fn named(name: &str) -> Option<(VariableSource, Option<Filter>)> {
@@ -213,6 +227,8 @@ mod tests {
             ("enable%Ls%Lc %c %r", "enablesievetls TLS 192.0.2.1"),
             ("%1d/%1.2Ud/%{domain | substr(8)}", "e/XA/org"),
             ("%{ldap:mailboxFormat:maildir}", "maildir"),
+            ("%{if;%d;eq;example.org;a;b}%{if;%{user};!*;*.org;c;}.", "a."),
+            ("%{user | domain | if('ne', 'example.org', 'a', 'b')}", "b"),
         ] {
             assert_eq!(Template::parse(text).unwrap().expand(|variable| variable.value(&lookup)), expected);
         }

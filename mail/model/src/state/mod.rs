@@ -473,6 +473,10 @@ impl AccountState {
             .map(|(name, on)| (name.as_str(), on.stamp()))
     }
 
+    pub fn has_had_subscription(&self, name: &str) -> bool {
+        self.facts.subscriptions.contains_key(name)
+    }
+
     pub fn is_subscribed(&self, name: &str) -> bool {
         self.facts.subscriptions.get(name).is_some_and(|on| *on.get())
     }

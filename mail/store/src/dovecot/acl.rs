@@ -169,6 +169,14 @@ impl LegacyAcl {
         read(fs, directory, &directory.join(FILE).display().to_string())
     }
 
+    /// Whether Dovecot has denied the mailbox's owner a right. Roost cannot.
+    pub fn restricts_owner(&self) -> bool {
+        let of = |name| self.entries.iter().filter(move |entry| entry.name == name).map(|entry| entry.rights);
+        let granted = of("owner").reduce(|one, other| one | other);
+        granted.is_some_and(|rights| rights != Rights::ALL)
+            || of("-owner").any(|rights| rights != Rights::NONE)
+    }
+
     /// Converts this ACL to equivalent Roost entries for a mailbox that belongs to `owner`.
     pub fn list(&self, owner: &str) -> Vec<(Identifier, Rights)> {
         let mut granted: BTreeMap<(Rank, AclSubject), Rights> = BTreeMap::new();

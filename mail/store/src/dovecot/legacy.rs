@@ -65,7 +65,7 @@ impl Location {
             (StoreKind::Sdbox, layout_of(fs, &root.join("mailboxes"), false)?)
         } else {
             let layout = layout_of(fs, root, true)?;
-            if layout == Layout::MaildirPlusPlus && !has("cur") {
+            if layout == Layout::MaildirPlusPlus && !has("cur") && !has(".INBOX") {
                 return Ok(None);
             }
             (StoreKind::Maildir, layout)

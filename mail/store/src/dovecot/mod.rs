@@ -14,6 +14,7 @@
 use nfs_compat::{Fs, Result};
 
 mod acl;
+pub mod attributes;
 pub(crate) mod cache;
 mod damage;
 pub(crate) mod dbox;
@@ -32,6 +33,7 @@ mod mbox;
 mod mdbox;
 mod private_index;
 pub mod release;
+pub mod retaken;
 mod scripts;
 mod sdbox;
 mod tree;

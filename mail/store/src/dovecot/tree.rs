@@ -44,9 +44,10 @@ pub(super) fn mailboxes(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> R
     let mut found = match at.layout {
         Layout::MaildirPlusPlus => {
             let below = |path: &Path| path.strip_prefix(&at.root).map(|below| below.display().to_string());
-            let scanned = layout::scan(fs, &at.root)?.into_iter();
+            let tree = layout::Tree { root: &at.root, escape: Default::default() };
+            let scanned = layout::scan(fs, tree)?.into_iter();
             let found = scanned.map(|(name, path)| (name, below(&path).unwrap_or_default()));
-            for directory in layout::unmapped_directories(fs, &at.root)? {
+            for directory in layout::unmapped_directories(fs, tree)? {
                 damage.report(below(&directory).unwrap_or_default(), "not a valid mailbox name; left out");
             }
             found.map(|(name, below)| Directory { name, below, listed: None }).collect()

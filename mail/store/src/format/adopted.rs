@@ -167,7 +167,7 @@ impl AdoptedStore {
         let listing = self.ours.mailboxes(0)?;
         let nobodys = listing.iter().filter(|found| found.id.is_none());
         let parts = nobodys.flat_map(|found| {
-            let directory = maildir::layout::path(ours, &found.name);
+            let directory = maildir::layout::path(self.home.tree(), &found.name);
             ["new", "cur"].map(|part| directory.join(part))
         });
         Ok(parts

@@ -43,10 +43,36 @@ impl Dict for FileDict {
     }
 
     fn set(&self, user: &DictUser, pairs: &[(String, String)]) -> Result<(), Unavailable> {
-        let path = self.path(user, pairs.first().map_or("", |(key, _)| key))?;
+        self.change(user, pairs.first().map_or("", |(key, _)| key), |all| all.extend(pairs.iter().cloned()))
+    }
+
+    fn unset(&self, user: &DictUser, key: &str) -> Result<(), Unavailable> {
+        self.change(user, key, |all| drop(all.remove(key)))
+    }
+
+    fn keys(&self, prefix: &str) -> Result<Vec<String>, Unavailable> {
+        let path =
+            self.0.fixed().ok_or_else(|| unavailable("each user has a file, so it has no shared keys"))?;
+        Ok(read(&DiskFs::new(), &path)?.into_keys().filter(|key| key.starts_with(prefix)).collect())
+    }
+}
+
+impl FileDict {
+    fn change(
+        &self,
+        user: &DictUser,
+        key: &str,
+        change: impl FnOnce(&mut BTreeMap<String, String>),
+    ) -> Result<(), Unavailable> {
+        // A command can write at the same time as the queue.
+        static WRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+        let _one = WRITING.lock();
+
+        let path = self.path(user, key)?;
         let fs = self.fs(user);
         let mut all = read(&*fs, &path)?;
-        all.extend(pairs.iter().cloned());
+        change(&mut all);
+
         let text: String =
             all.iter().map(|(key, value)| format!("{}\n{}\n", escape(key), escape(value))).collect();
         let directory = path.with_file_name(".");

@@ -2,6 +2,7 @@
 //!
 //! Keys have Dovecot's form. One that starts with `priv/` belongs to a user, and one with `shared/` does not.
 
+mod directory;
 mod file;
 mod redis;
 mod socket;
@@ -38,6 +39,10 @@ pub trait Dict: Send + Sync {
 
     fn set(&self, user: &DictUser, pairs: &[(String, String)]) -> Result<(), Unavailable>;
 
+    fn unset(&self, _user: &DictUser, _key: &str) -> Result<(), Unavailable> {
+        Err(Unavailable("this dictionary cannot remove keys".to_owned()))
+    }
+
     /// The shared keys that start with `prefix`.
     fn keys(&self, _prefix: &str) -> Result<Vec<String>, Unavailable> {
         Err(Unavailable("this dictionary cannot list its keys".to_owned()))
@@ -56,6 +61,11 @@ pub fn open(options: &config::Dict, read: ReadFile<'_>) -> Result<Arc<dyn Dict>,
             Arc::new(RedisDict::new(&settings.urls, options.prefix.clone().unwrap_or_default())?)
         }
         DictDriver::File => Arc::new(file::FileDict::new(path?.clone())),
+        DictDriver::Directory => {
+            let path = path?.fixed();
+            let path = path.ok_or_else(|| SettingsError::invalid("path", "it cannot have variables"))?;
+            Arc::new(directory::DirectoryDict(path))
+        }
         DictDriver::Socket => {
             let path = path?
                 .fixed()
@@ -66,7 +76,7 @@ pub fn open(options: &config::Dict, read: ReadFile<'_>) -> Result<Arc<dyn Dict>,
     settings.finish().map(|()| dict)
 }
 
-/// Opens `proxy:PATH:NAME`, `redis:host=HOST:port=PORT` or a Redis URL.
+/// Opens `proxy:PATH:NAME`, `fs:posix:prefix=DIRECTORY`, `redis:host=HOST:port=PORT` or a Redis URL.
 pub(crate) fn open_uri(uri: &str) -> Result<Box<dyn Dict>, SettingsError> {
     let invalid = || SettingsError::invalid("uri", "write proxy:/PATH/OF/SOCKET:NAME or redis://HOST");
     Ok(match uri.split_once(':').ok_or_else(invalid)? {
@@ -74,6 +84,10 @@ pub(crate) fn open_uri(uri: &str) -> Result<Box<dyn Dict>, SettingsError> {
             let (path, name) =
                 rest.rsplit_once(':').filter(|(path, _)| path.starts_with('/')).ok_or_else(invalid)?;
             Box::new(SocketDict::new(path.into(), name))
+        }
+        ("fs", rest) => {
+            let path = rest.strip_prefix("posix:prefix=").filter(|path| path.starts_with('/'));
+            Box::new(directory::DirectoryDict(path.ok_or_else(invalid)?.into()))
         }
         ("redis", arguments) if !arguments.starts_with("//") => {
             let (url, prefix) = redis_url(arguments.split(':').filter_map(|pair| pair.split_once('=')))?;

@@ -78,6 +78,10 @@ impl Dict for RedisDict {
         let pairs: Vec<_> = pairs.iter().map(|(key, value)| (self.key(user, key), value)).collect();
         self.run(cmd("MSET").arg(pairs))
     }
+
+    fn unset(&self, user: &DictUser, key: &str) -> Result<(), Unavailable> {
+        self.run(cmd("DEL").arg(self.key(user, key)))
+    }
 }
 
 impl DatabaseServer for Client {

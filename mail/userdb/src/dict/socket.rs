@@ -53,6 +53,10 @@ impl Dict for SocketDict {
         self.request(&format!("B1\t{}\n{changes}C1\n", escape(&user.name))).map(drop)
     }
 
+    fn unset(&self, user: &DictUser, key: &str) -> Result<(), Unavailable> {
+        self.request(&format!("B1\t{}\nU1\t{}\nC1\n", escape(&user.name), escape(key))).map(drop)
+    }
+
     fn keys(&self, prefix: &str) -> Result<Vec<String>, Unavailable> {
         self.0.run(LIST_TIMEOUT, async |connection| {
             connection.send(&format!("I0\t0\t{}\t\n", escape(prefix))).await?;

@@ -8,8 +8,17 @@ use nfs_compat::{Fs, Result};
 use store::paths::Home;
 
 /// The directories that Roost creates in a home: the journal's first, then the stores.
-pub const ROOST_DIRS: [&str; 8] =
-    [".roost", "Maildir", "mdbox", "sdbox", "mdbox.roost", "sdbox.roost", "objects", "objects.roost"];
+pub const ROOST_DIRS: [&str; 9] = [
+    ".roost",
+    "Maildir",
+    "Maildir.roost",
+    "mdbox",
+    "sdbox",
+    "mdbox.roost",
+    "sdbox.roost",
+    "objects",
+    "objects.roost",
+];
 /// The directories at the root of a Maildir or a dbox.
 const STORE: [&str; 5] = ["cur", "new", "tmp", "mailboxes", "storage"];
 /// Name prefixes of a store's other files.

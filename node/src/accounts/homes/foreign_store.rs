@@ -71,6 +71,7 @@ impl AccountLocation {
             index: path(&location.index),
             control: path(&location.control),
             list_index: path(&location.list_index),
+            inbox: location.inbox_directory.map(|name| store.root.join(name)),
         };
         Ok(SideFiles::find(fs, store, &directories)?)
     }
@@ -85,8 +86,12 @@ impl Account {
             shared.storage.adoption == Adoption::Manual && !self.may_adopt.load(Ordering::Acquire);
         let location = self.location.effective(shared.location.as_ref(), &self.user)?;
         let has_side_files = shared.storage.attachment_dir.is_some()
-            || location
-                .is_some_and(|at| at.index.is_some() || at.control.is_some() || at.list_index.is_some());
+            || location.is_some_and(|at| {
+                at.index.is_some()
+                    || at.control.is_some()
+                    || at.list_index.is_some()
+                    || at.inbox_directory.is_some()
+            });
         if !must_wait && !has_side_files {
             return Ok(None);
         }

@@ -71,6 +71,16 @@ impl Account {
         &self.location.home
     }
 
+    /// The directory of a mailbox, if the account's store is a Maildir. Blocking.
+    pub fn directory_of(
+        &self,
+        mailbox: &model::MailboxName,
+    ) -> nfs_compat::Result<Option<std::path::PathBuf>> {
+        let home = Home::recognise(&*self.fs, self.home())?.with_storage(self.storage_options()?);
+        let is_maildir = self.fs.exists(&home.maildir().join("cur"))?;
+        Ok(is_maildir.then(|| store::format::maildir::directory_of(home.tree(), mailbox)))
+    }
+
     /// Whether the account has never had mail and its location now names a different store. Otherwise warns
     /// if an empty account has an unconfigured store nearby.
     pub(in crate::accounts) fn should_switch_store(&self, home: &Home, owner: &mut Owner) -> bool {

@@ -38,14 +38,23 @@ pub fn first_valid_uid(config: &Config) -> Option<u32> {
     is_per_user.then_some(config.mail.first_valid_uid.max(1))
 }
 
-/// The identity in a user's database fields, or `None` if they have no uid. Blocking.
-pub fn identity_in(fields: &BTreeMap<String, String>) -> anyhow::Result<Option<Identity>> {
+/// The identity in a user's database fields, or `None` if they have no uid other than `own_uid`. Blocking.
+pub fn identity_in(
+    fields: &BTreeMap<String, String>,
+    first_valid_uid: u32,
+    own_uid: u32,
+) -> anyhow::Result<Option<Identity>> {
     let field = |name: &str| fields.get(&format!("userdb_{name}")).or_else(|| fields.get(name));
     let Some(user) = field("uid") else { return Ok(None) };
     let uid = match user.parse() {
         Ok(uid) => uid,
         Err(_) => pam::users::find(user)?.with_context(|| format!("the uid {user:?} is no system user"))?.uid,
     };
+    if uid == own_uid {
+        return Ok(None);
+    }
+    ensure!(uid >= first_valid_uid, "uid {uid} is below mail.first_valid_uid");
+
     let gid = group_id(field("gid").context("the user has a uid, but no gid")?)?;
     ensure!(gid != 0 && ![uid, gid].contains(&u32::MAX), "uid {uid} with gid {gid} is not allowed");
 
@@ -94,12 +103,7 @@ impl FileOwners {
         fields: &BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
         let Some(first) = self.first_valid_uid else { return Ok(()) };
-        let identity = identity_in(fields)?.filter(|identity| identity.uid != geteuid().as_raw());
-        if let Some(Identity { uid, .. }) = identity {
-            ensure!(uid >= first, "uid {uid} is below mail.first_valid_uid");
-        }
-
-        let owner = identity.map(Arc::new);
+        let owner = identity_in(fields, first, geteuid().as_raw())?.map(Arc::new);
         self.of_homes.write().insert(home, owner.clone());
         self.of_accounts.write().insert(account, owner);
         Ok(())

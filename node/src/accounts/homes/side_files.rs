@@ -1,6 +1,6 @@
-//! The files that Dovecot keeps apart from the mail, with `INDEX=`, `CONTROL=` or `LISTINDEX=`.
+//! The files that Dovecot keeps apart from the mail, with `INDEX=`, `CONTROL=`, `LISTINDEX=` or `INBOX=`.
 //!
-//! The stores look for them beside the mail. Adoption puts a link to each index there, and a copy of each list, because
+//! The stores look for them beside the mail. Adoption puts a link to each index and directory there, and a copy of each list, because
 //! Roost goes on writing the lists. Dovecot ignores both. A preview reads the same files through [`SideFiles::view`].
 //!
 //! Invariants:
@@ -21,6 +21,7 @@ const LIST_INDEX: &str = "dovecot.list.index";
 const INDEXES: [&str; 3] = ["dovecot.index", "dovecot.map.index", LIST_INDEX];
 const INDEX_ENDINGS: [&str; 5] = ["", ".backup", ".cache", ".log", ".log.2"];
 const LISTS: [&str; 4] = ["dovecot-uidlist", "dovecot-keywords", "subscriptions", "maildirsize"];
+const MESSAGE_DIRECTORIES: [&str; 3] = ["cur", "new", "tmp"];
 /// Deeper than any mailbox name. It ends a cycle of links.
 const LEVELS_MAX: usize = 64;
 
@@ -30,6 +31,7 @@ pub struct Directories {
     pub control: Option<PathBuf>,
     /// The name of a file, without the endings of an index.
     pub list_index: Option<PathBuf>,
+    pub inbox: Option<PathBuf>,
 }
 
 /// The original for each path beside the mail. An original that does not exist hides an outdated file there.
@@ -41,6 +43,11 @@ impl SideFiles {
         let is_maildir = store.kind == StoreKind::Maildir;
         let mut files = Self::default();
 
+        if let Some(inbox) = &directories.inbox
+            && fs.exists(&inbox.join("cur"))?
+        {
+            files.add_inbox(fs, inbox, &store.root)?;
+        }
         if let Some(top) = &directories.index {
             if !is_maildir {
                 require(fs, top)?;
@@ -72,6 +79,18 @@ impl SideFiles {
         Ok(files)
     }
 
+    fn add_inbox(&mut self, fs: &dyn Fs, inbox: &Path, root: &Path) -> Result<()> {
+        self.add_index(fs, &inbox.join(INDEXES[0]), &root.join(INDEXES[0]))?;
+        for name in
+            MESSAGE_DIRECTORIES.into_iter().chain(["dovecot-uidlist", "dovecot-keywords", "dovecot-acl"])
+        {
+            if fs.exists(&inbox.join(name))? {
+                self.0.insert(root.join(name), inbox.join(name));
+            }
+        }
+        Ok(())
+    }
+
     /// The files of one index belong together, so all are replaced or none.
     fn add_index(&mut self, fs: &dyn Fs, original: &Path, beside: &Path) -> Result<()> {
         if original == beside || !fs.exists(&with_ending(original, ".log"))? {
@@ -96,7 +115,9 @@ impl SideFiles {
             if is_same_directory(fs, directory, original.parent().unwrap_or(original))? {
                 continue;
             }
-            match fs.unlink(beside) {
+            // A directory with mail of its own stays, and stops the adoption.
+            let is_directory = fs.read_link(beside).is_err() && fs.read_dir(beside).is_ok();
+            match if is_directory { fs.remove_dir(beside) } else { fs.unlink(beside) } {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => {}
             }
@@ -115,6 +136,11 @@ impl SideFiles {
 }
 
 pub(super) fn link(fs: &dyn Fs, original: &Path, link: &Path) -> Result<()> {
+    // A relative link stays valid in a moved or restored home.
+    if let Some(below) = link.parent().and_then(|directory| original.strip_prefix(directory).ok()) {
+        return fs.symlink(below, link);
+    }
+
     let original = std::path::absolute(original).map_err(|error| Error::new("link", link, error))?;
     fs.symlink(&original, link)
 }
@@ -169,8 +195,9 @@ struct InstalledView {
 }
 
 impl InstalledView {
-    fn real<'a>(&'a self, path: &'a Path) -> &'a Path {
-        self.files.0.get(path).map_or(path, PathBuf::as_path)
+    fn real(&self, path: &Path) -> PathBuf {
+        let in_directory = || Some(self.files.0.get(path.parent()?)?.join(path.file_name()?));
+        self.files.0.get(path).cloned().or_else(in_directory).unwrap_or_else(|| path.to_owned())
     }
 }
 
@@ -180,23 +207,33 @@ fn read_only<T>(path: &Path) -> Result<T> {
 
 impl Fs for InstalledView {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.fs.open(self.real(path))
+        self.fs.open(&self.real(path))
     }
 
     fn metadata(&self, path: &Path) -> Result<Metadata> {
-        self.fs.metadata(self.real(path))
+        self.fs.metadata(&self.real(path))
     }
 
     fn revalidate(&self, path: &Path) -> Result<()> {
-        self.fs.revalidate(self.real(path))
+        self.fs.revalidate(&self.real(path))
     }
 
     fn read_dir(&self, path: &Path) -> Result<Vec<DirEntry>> {
-        self.fs.read_dir(path)
+        let mut entries = self.fs.read_dir(&self.real(path))?;
+        for name in MESSAGE_DIRECTORIES.into_iter().filter(|name| self.files.0.contains_key(&path.join(name)))
+        {
+            entries.retain(|entry| entry.name != name);
+            entries.push(DirEntry { name: name.into(), kind: EntryKind::Directory });
+        }
+        Ok(entries)
     }
 
     fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
-        self.fs.fresh_dir_metadata(path)
+        self.fs.fresh_dir_metadata(&self.real(path))
+    }
+
+    fn read_link(&self, link: &Path) -> Result<PathBuf> {
+        self.files.0.get(link).cloned().map_or_else(|| self.fs.read_link(link), Ok)
     }
 
     fn space(&self, path: &Path) -> Result<Space> {

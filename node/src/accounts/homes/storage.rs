@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use account::Owner;
 use nfs_compat::{Fs, Result};
+use store::format::maildir::NameEscape;
 use store::paths::StorageOptions;
 use store::transform::Encoding;
 
@@ -22,6 +23,8 @@ pub struct SiteStorage {
     pub deletes_missing_homes: bool,
     pub adoption: config::Adoption,
     pub attachment_dir: Option<config::UserPath>,
+    pub attribute_file: Option<config::UserPath>,
+    pub name_escape: NameEscape,
     pub retention: Vec<config::Retention>,
     /// Has a file for each legal hold, so that holds can be listed without opening all accounts. The journal decides.
     pub holds: PathBuf,
@@ -69,6 +72,8 @@ impl Account {
             bucket,
             prefers_objects: storage.prefers_objects,
             mbox,
+            name_escape: storage.name_escape,
+            attributes: storage.attribute_file.as_ref().and_then(|path| path.expand(self.home(), &self.user)),
         })
     }
 
@@ -78,7 +83,12 @@ impl Account {
         // A user who owns the copy could make it name any account.
         let is_credible = id == self.id || !self.shared.directory.owners.is_per_user();
         let bucket = storage.bucket.as_ref().filter(|_| is_credible).map(|bucket| bucket.of_account(id));
-        StorageOptions { encoding: storage.encoding.clone(), bucket, ..StorageOptions::default() }
+        StorageOptions {
+            encoding: storage.encoding.clone(),
+            bucket,
+            name_escape: storage.name_escape,
+            ..StorageOptions::default()
+        }
     }
 
     /// A rename does not end a retention period, so the former names count too.

@@ -12,6 +12,7 @@ use clap::Args;
 use config::MailLocation;
 use nfs_compat::{DiskFs, EntryKind, Fs};
 use serde_json::json;
+use store::dovecot::retaken;
 use store::dovecot::{self, LegacyStore, Location, MaildirQuota, StoreKind};
 use store::location::ConfiguredLocation;
 use store::paths::Home;
@@ -33,7 +34,8 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 ///
 /// A Maildir, mdbox or sdbox in an account's home is adopted at the first login, unless `mail.adopt` is "manual".
 /// This command adopts it now and reports what it contains. The old store is not changed unless `mail.purge_adopted` is
-/// set. An mbox is copied into the account, as with `roost dsync sync`.
+/// set. An mbox is copied into the account, as with `roost dsync sync`. So is the mail that an account lacks, if
+/// its user has gone back to the old server and now moves again.
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArgs {
     /// Path of a Maildir, an mdbox or sdbox directory, an mbox file, or a directory of mbox files
@@ -84,6 +86,12 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
     };
     let Some(kind) = kind else { return mbox(context, args, &store).await };
 
+    if !args.dry_run && is_served {
+        let store = Arc::new(store.clone());
+        if !is_in_place || has_later_mail(context, &record, &store).await? {
+            return copy_again(context, args, &record, store).await;
+        }
+    }
     if !args.dry_run && !is_served {
         if !is_in_place {
             let to = home.join(name(kind));
@@ -104,6 +112,40 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
 
     let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
     context.respond(text, value).await
+}
+
+/// Whether the old server has added mail to a store that the account reads in place.
+async fn has_later_mail(
+    context: &Context,
+    record: &UserRecord,
+    store: &Arc<LegacyStore>,
+) -> Result<bool, AdminError> {
+    let account = context.open(record).await?.account;
+    // A rescan finds what other programs have put into a Maildir.
+    account.rescan().await?;
+    let verifier = account.verify().await.map_err(AdminError::try_again)?;
+    let shown = account.ensure_open().await.map_err(AdminError::try_again)?;
+
+    let store = Arc::clone(store);
+    let threads = &context.running.services.threads;
+    Ok(threads.run_command(move || verifier.lacks_mail_of(&store, &shown)).await?)
+}
+
+/// Adds what a user who went back to the old server has received there.
+async fn copy_again(
+    context: &Context,
+    args: &AdoptArgs,
+    record: &UserRecord,
+    store: Arc<LegacyStore>,
+) -> Result<Exit, AdminError> {
+    let exit = dsync::copy_store(context, &args.user, &args.path).await?;
+    if exit == Exit::Ok {
+        let account = context.open(record).await?.account;
+        let note =
+            move || retaken::write(&*account.fs, &Home::recognise(&*account.fs, account.home())?, &store);
+        context.running.services.threads.run_command(note).await??;
+    }
+    Ok(exit)
 }
 
 /// Lets the account take its store over, whatever `mail.adopt` says. That lasts while the result is kept.

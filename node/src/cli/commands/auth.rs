@@ -1,10 +1,10 @@
-//! `roost auth test|lookup` tries a login, or shows what the user databases say.
+//! `roost auth` tries a login, shows what the user databases say, or empties their cache.
 
 use clap::{Args, Subcommand};
 
 use super::lock;
 use crate::admin::AdminError;
-use crate::admin::login::{AcceptedLogin, FoundUsers, LookUpUsers, TestLogin};
+use crate::admin::login::{AcceptedLogin, CacheFlushed, FlushAuthCache, FoundUsers, LookUpUsers, TestLogin};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 
@@ -14,6 +14,8 @@ pub(crate) enum AuthCommand {
     Test(TestArgs),
     /// Show a user's home and fields, or list the users that match a pattern
     Lookup(LookupArgs),
+    /// Empty the cache of the user databases on all nodes of the site
+    Flush,
 }
 
 #[derive(Debug, Args)]
@@ -53,4 +55,9 @@ pub(crate) async fn lookup(context: &Context, args: &LookupArgs) -> Result<Exit,
         text
     };
     context.on_site(LookUpUsers { pattern: args.pattern.clone() }, text).await
+}
+
+pub(crate) async fn flush(context: &Context) -> Result<Exit, AdminError> {
+    let text = |flushed: &CacheFlushed| format!("{} cache entries flushed\n", flushed.entries);
+    context.on_site(FlushAuthCache, text).await
 }

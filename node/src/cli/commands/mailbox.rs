@@ -8,9 +8,9 @@ use futures::FutureExt as _;
 use serde_json::{Value, json};
 
 use crate::admin::mailboxes::{
-    CreateMailboxes, DeleteMailboxes, DeletedMailbox, GetMailboxStatus, ListDeletedMailboxes, ListMailboxes,
-    MailboxRenamed, MailboxRestored, MailboxStatus, RenameMailbox, StatusDetail, SubscribeMailboxes,
-    UndeleteMailbox, UnsubscribeMailboxes, parse_name, parse_names, parse_special_use,
+    CreateMailboxes, DeleteMailboxes, DeletedMailbox, GetMailboxPath, GetMailboxStatus, ListDeletedMailboxes,
+    ListMailboxes, MailboxRenamed, MailboxRestored, MailboxStatus, RenameMailbox, StatusDetail,
+    SubscribeMailboxes, UndeleteMailbox, UnsubscribeMailboxes, parse_name, parse_names, parse_special_use,
 };
 use crate::admin::{AccountOperation as _, AdminError};
 use crate::cli::exit::Exit;
@@ -43,6 +43,10 @@ pub(crate) enum MailboxCommand {
     #[command(override_usage = "roost mailbox status [OPTIONS] <USER> [ITEMS] [PATTERN]...")]
     #[command(mut_arg("words", operands(&["ITEMS", "PATTERN"], "items such as messages,unseen, and mailbox patterns")))]
     Status(UserAndOperands),
+    /// Print the directory that a mailbox has in a Maildir
+    #[command(override_usage = "roost mailbox path [OPTIONS] <USER> <MAILBOX>")]
+    #[command(mut_arg("words", operands(&["MAILBOX"], "the mailbox")))]
+    Path(UserAndOperands),
     /// Create mailboxes
     #[command(override_usage = "roost mailbox create [OPTIONS] <USER> <MAILBOX>...")]
     #[command(mut_arg("words", operands(&["MAILBOX"], "the mailboxes to create")))]
@@ -145,6 +149,7 @@ impl MailboxCommand {
             Self::Create(args) => &args.words,
             Self::Status(args)
             | Self::Delete(DeleteArgs { words: args, .. })
+            | Self::Path(args)
             | Self::Undelete(args)
             | Self::Rename(RenameArgs { words: args, .. })
             | Self::Subscribe(args)
@@ -186,6 +191,9 @@ pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Ex
                 DeleteMailboxes { names: parse_names(&words)?, recursive, require_empty, unsubscribe };
             run_for_each(context, chosen, &delete, |reply| lines(&reply.deleted, "deleted")).await
         }
+        MailboxCommand::Path(_) => {
+            run_for_each(context, chosen, &parse_path(&words)?, |found| found.path.clone()).await
+        }
         MailboxCommand::Subscribe(_) => {
             let subscribe = SubscribeMailboxes { names: parse_names(&words)? };
             run_for_each(context, chosen, &subscribe, |reply| lines(&reply.subscribed, "subscribed")).await
@@ -206,6 +214,11 @@ pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Ex
             run_for_each(context, chosen, &RenameMailbox { subscribe, ..parse_rename(&words)? }, text).await
         }
     }
+}
+
+pub(crate) fn parse_path(words: &[String]) -> Result<GetMailboxPath, AdminError> {
+    let [name] = words else { return Err(AdminError::usage("specify one mailbox")) };
+    Ok(GetMailboxPath { name: parse_name(name)? })
 }
 
 pub(crate) fn parse_rename(words: &[String]) -> Result<RenameMailbox, AdminError> {

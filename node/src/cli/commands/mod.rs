@@ -12,6 +12,7 @@ pub(crate) mod config;
 pub(crate) mod conflicts;
 pub(crate) mod convert;
 pub(crate) mod deliver;
+pub(crate) mod dict;
 pub(crate) mod doctor;
 pub(crate) mod dsync;
 pub(crate) mod dump;

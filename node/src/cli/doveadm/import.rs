@@ -1,5 +1,5 @@
-//! `doveadm import` adds the matching mail of a store, through `roost dsync`. `doveadm backup` writes a store, through
-//! `roost release`.
+//! `doveadm import` adds the matching mail of a store, through `roost dsync`. `doveadm backup` and `sync` write a store
+//! through `roost release`, and with `-R` read one.
 
 use super::DoveadmCall;
 use crate::admin::AdminError;
@@ -11,13 +11,28 @@ use crate::cli::exit::{Exit, eprint_line};
 
 impl DoveadmCall {
     pub(super) fn backup(&self, location: &str) -> Result<Exit, AdminError> {
-        let usage = || AdminError::usage("write: backup -u USER FORMAT:/PATH, with a new or empty directory");
+        let usage = || AdminError::usage("write: -u USER FORMAT:/PATH, with a new or empty directory");
         let (format, path) = location.split_once(':').ok_or_else(usage)?;
         if !path.starts_with('/') || path.contains(':') || self.is_many() {
             return Err(usage());
         }
 
         let words = ["release", "--to", format, "--", self.users()?, path];
+        self.send(words.map(str::to_owned).into(), CommandInput::Empty, &mut Vec::new())
+    }
+
+    /// `backup -R` makes the account equal to the store, and `sync -1R` adds what the account lacks.
+    pub(super) fn restore(&self, location: &str) -> Result<Exit, AdminError> {
+        let path = location.split_once(':').map(|(_, path)| path);
+        let path = path.filter(|path| path.starts_with('/') && !path.contains(':'));
+        let is_one_way = self.command == "backup" || self.option('1').is_some();
+        let Some(path) = path.filter(|_| is_one_way && !self.is_many()) else {
+            return Err(AdminError::usage(
+                "write: backup -R -u USER FORMAT:/PATH, or the same with sync -1R",
+            ));
+        };
+
+        let words = ["dsync", &self.command, "--with", path, "--", self.users()?];
         self.send(words.map(str::to_owned).into(), CommandInput::Empty, &mut Vec::new())
     }
 

@@ -19,7 +19,7 @@ use crate::admin::scripts::{
     ActivateScript, DeleteScript, GetScript, ListScripts, PutScript, ScriptEntry, ScriptList,
 };
 use crate::admin::{AdminError, ErrorKind};
-use crate::cli::commands::mailbox::{ITEMS, StatusQuery, item_text, parse_rename};
+use crate::cli::commands::mailbox::{ITEMS, StatusQuery, item_text, parse_path, parse_rename};
 use crate::cli::exit::Exit;
 
 const SCRIPTS: [Column<'_>; 2] = [("script", "script"), ("active", "active")];
@@ -47,7 +47,8 @@ impl DoveadmCall {
                 Ok(self.for_users(&ExpungeMessages { query: removal_query(self.names, query)? })?.exit)
             }
             (["import"], _) => self.import(),
-            (["backup"], [location]) => self.backup(location),
+            (["backup" | "sync"], [location]) if self.option('R').is_some() => self.restore(location),
+            (["backup" | "sync"], [location]) => self.backup(location),
             (["move"], [to, query @ ..]) => {
                 let operation =
                     MoveMessages { to: self.mailbox_name(to)?, query: removal_query(self.names, query)? };
@@ -89,6 +90,10 @@ impl DoveadmCall {
                 })
             }
             "status" => self.status(&StatusQuery::parse(words).operation),
+            "path" => {
+                let replies = self.for_users(&parse_path(&words)?)?;
+                self.show(replies, "flow", &[("path", "path")], |found| vec![vec![found.path]])
+            }
             "create" => {
                 let create = CreateMailboxes { names: parse_names(&words)?, special_use: None, subscribe };
                 Ok(as_doveadm(self.for_users(&create)?.exit))

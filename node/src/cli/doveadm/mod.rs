@@ -2,10 +2,12 @@
 //!
 //! Each call becomes a typed operation, which the node runs. Its reply is printed in doveadm's format.
 
+mod dict;
 mod import;
 mod mail;
 mod print;
 mod send;
+mod status;
 mod users;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +19,7 @@ use super::commands::pw::{self, PwArgs};
 use super::exit::{Exit, print_line};
 use super::{Globals, prompt};
 use crate::admin::AdminError;
-use crate::admin::login::TestLogin;
+use crate::admin::login::{FlushAuthCache, TestLogin};
 use crate::admin::sessions::KickUser;
 use crate::frontend::protocols;
 use crate::server::load_config;
@@ -25,10 +27,11 @@ use crate::server::reload::ReloadConfig;
 
 /// Run a doveadm command, for control panels and scripts that were written for Dovecot
 ///
-/// Supported: pw, reload, log reopen, user, who, kick, auth test, quota get|recalc, mailbox list|status|create|
-/// delete|rename|subscribe|unsubscribe, search, fetch, move, expunge, import, backup, save, purge, index,
-/// force-resync, fts rescan|optimize, acl get|set|add|remove|delete, and sieve list|get|put|activate|deactivate|delete.
-/// `auth cache flush` is accepted if auth.cache is off. A link to roost named doveadm or dsync runs this command.
+/// Supported: pw, reload, log reopen, user, who, kick, auth test, auth cache flush, quota get|recalc, mailbox list|
+/// status|path|create|delete|rename|subscribe|unsubscribe, search, fetch, move, expunge, import, backup, sync, save,
+/// purge, index, force-resync, fts rescan|optimize, acl get|set|add|remove|delete, sieve list|get|put|activate|
+/// deactivate|delete, dict get|iter|set|unset, and replicator|director|service status. A link to roost named doveadm or
+/// dsync runs this command.
 #[derive(Debug, Args)]
 pub(crate) struct DoveadmArgs {
     /// The arguments of doveadm, such as: -f flow quota get -u USER
@@ -36,7 +39,8 @@ pub(crate) struct DoveadmArgs {
     arguments: Vec<String>,
 }
 
-const WITH_SUBCOMMAND: [&str; 7] = ["quota", "mailbox", "acl", "sieve", "fts", "auth", "log"];
+const WITH_SUBCOMMAND: [&str; 11] =
+    ["quota", "mailbox", "acl", "sieve", "fts", "auth", "log", "dict", "replicator", "director", "service"];
 
 struct DoveadmCall {
     globals: Globals,
@@ -61,6 +65,10 @@ pub(super) fn run(args: DoveadmArgs, globals: &Globals) -> Result<Exit, AdminErr
         ("auth cache", [verb, ..]) if verb == "flush" => call.flush_cache(),
         ("user", [pattern]) => call.user(pattern),
         ("who", [] | [_]) => call.who(call.operands.first()),
+        ("replicator status", [] | [_]) => call.replicator_status(call.operands.first()),
+        ("director status", []) => call.director_status(),
+        ("service status", _) => call.service_status(),
+        (command, _) if let Some(verb) = command.strip_prefix("dict ") => call.dict(verb),
         // The log goes to standard error, and the audit file is opened for each line.
         ("log reopen", []) => Ok(Exit::Ok),
         _ => call.mail_command(),
@@ -79,7 +87,8 @@ impl DoveadmCall {
                 [] => ("cfou", "Dv"),
                 ["user", ..] => ("f", ""),
                 ["mailbox", "delete"] => ("u", "Aers"),
-                ["backup", ..] => ("ou", "f"),
+                ["backup", ..] => ("ou", "fR"),
+                ["sync", ..] => ("ou", "1fR"),
                 ["index", ..] => ("u", "Aq"),
                 ["pw"] => ("prstu", "lV"),
                 ["mailbox", "list" | "create" | "rename"] | ["import", ..] => ("u", "As8"),
@@ -90,7 +99,7 @@ impl DoveadmCall {
             };
             // A password or a negative right can start with a dash.
             let is_operand =
-                operands.len() > 2 && ["acl", "auth"].contains(&operands[0].as_str()) && word != "-u";
+                operands.len() > 2 && ["acl", "auth", "dict"].contains(&operands[0].as_str()) && word != "-u";
             let letter =
                 if is_operand { None } else { word.strip_prefix('-').and_then(|rest| rest.chars().next()) };
 
@@ -133,11 +142,11 @@ impl DoveadmCall {
     }
 
     fn flush_cache(&self) -> Result<Exit, AdminError> {
-        if !load_config(&self.globals.config_file()).is_ok_and(|config| config.auth.cache.is_zero()) {
-            return Err(self.unsupported());
+        let (exit, flushed) = self.ask(&FlushAuthCache)?;
+        if let Some(flushed) = flushed {
+            print_line(format_args!("{} cache entries flushed", flushed.entries));
         }
-        print_line("0 cache entries flushed");
-        Ok(Exit::Ok)
+        Ok(exit)
     }
 
     fn test_login(&self, user: &str, password: String) -> Result<Exit, AdminError> {

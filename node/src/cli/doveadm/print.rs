@@ -7,7 +7,7 @@ use crate::admin::AdminError;
 use crate::admin::doveadm::{Column, to_json};
 
 /// The columns that the flow format prints without their titles.
-const UNTITLED: [&str; 4] = ["username", "mailbox", "script", "active"];
+const UNTITLED: [&str; 5] = ["path", "username", "mailbox", "script", "active"];
 const RIGHT_ALIGNED: [&str; 3] = ["value", "limit", "percent"];
 
 impl DoveadmCall {

@@ -23,8 +23,9 @@ use serde_json::{Value, json};
 
 use super::access::credentials;
 use crate::admin::acl::{AclChange, DeleteAclEntry, GetAcl, SetRights};
+use crate::admin::dicts::{DictKey, ListDictValues, SetDictValue, UnsetDictValue};
 use crate::admin::doveadm::{
-    ACL, MAILBOX, QUOTA, acl_rows, mailbox_rows, quota_rows, removal_query, to_json,
+    ACL, DICT, MAILBOX, QUOTA, acl_rows, dict_rows, mailbox_rows, quota_rows, removal_query, to_json,
 };
 use crate::admin::login::LookUpUsers;
 use crate::admin::mailboxes::{CreateMailboxes, DeleteMailboxes, ListMailboxes, parse_name, parse_names};
@@ -38,7 +39,9 @@ use crate::server::startup::Startup;
 
 const BODY_BYTES_MAX: usize = 128 << 10;
 const READING: [&str; 4] = ["user", "quotaGet", "mailboxList", "aclGet"];
-const CHANGING: [&str; 5] = ["move", "mailboxCreate", "mailboxDelete", "aclSet", "aclDelete"];
+/// These need the scope `admin`. That includes `dictIter`, because a dictionary can hold password hashes.
+const CHANGING: [&str; 8] =
+    ["dictIter", "dictSet", "dictUnset", "move", "mailboxCreate", "mailboxDelete", "aclSet", "aclDelete"];
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
@@ -91,6 +94,22 @@ enum Command {
         user: String,
         mailbox: String,
         id: String,
+    },
+    DictIter {
+        user: Option<String>,
+        dict_uri: String,
+        prefix: String,
+    },
+    DictSet {
+        user: Option<String>,
+        dict_uri: String,
+        key: String,
+        value: String,
+    },
+    DictUnset {
+        user: Option<String>,
+        dict_uri: String,
+        key: String,
     },
 }
 
@@ -149,7 +168,7 @@ async fn serve(startup: Startup, client: ApiClient, remote: SocketAddr, body: By
     let call = Call { names: protocols::names(&node.config), context: AdminContext::in_process(node) };
 
     let mut replies = Vec::new();
-    for (name, parameters, tag) in requests {
+    for (name, mut parameters, tag) in requests {
         let is_change = CHANGING.contains(&name.as_str());
         let error = |kind: &str, code: u8| json!(["error", { "type": kind, "exitCode": code }, tag]);
         let Ok(command) = serde_json::from_value(json!({ &name: parameters })) else {
@@ -165,6 +184,10 @@ async fn serve(startup: Startup, client: ApiClient, remote: SocketAddr, body: By
         };
         let code = result.as_ref().map_or_else(|error| error.kind.exit_code(), |_| 0);
         if is_change {
+            // A dictionary's value or URI can have a password.
+            if let Some(fields) = parameters.as_object_mut() {
+                fields.retain(|field, _| !["value", "dictUri"].contains(&field.as_str()));
+            }
             tracing::info!(target: replication::AUDIT, token = client.name, remote = %remote.ip(),
                 command = name, arguments = %parameters, exit = code, "doveadm API request");
         }
@@ -221,6 +244,18 @@ impl Call {
             }
             Command::AclDelete { user, mailbox, id } => {
                 self.change(&user, &DeleteAclEntry { mailbox: self.mailbox(&mailbox)?, id }).await
+            }
+            Command::DictIter { user, dict_uri, prefix } => {
+                let list = ListDictValues(DictKey { user, dict: dict_uri, key: prefix });
+                Ok(to_json(&DICT, &dict_rows(list.run(&self.context).await?)))
+            }
+            Command::DictSet { user, dict_uri, key, value } => {
+                let set = SetDictValue { at: DictKey { user, dict: dict_uri, key }, value };
+                set.run(&self.context).await.map(|_| json!([]))
+            }
+            Command::DictUnset { user, dict_uri, key } => {
+                let unset = UnsetDictValue(DictKey { user, dict: dict_uri, key });
+                unset.run(&self.context).await.map(|_| json!([]))
             }
         }
     }

@@ -102,3 +102,33 @@ fn a_request_needs_a_token_with_the_right_scope() {
         assert_eq!(post(address, &headers, body).0, status, "{headers}");
     }
 }
+
+#[test]
+fn a_panel_changes_only_a_configured_dictionary() {
+    let (mut node, address) = start();
+    node.write("mail/limits/README", "");
+    node.take_ownership("mail");
+    let directory = node.path("mail/limits").display().to_string();
+    node.restart_adding(&format!("[[dict]]\nname = 'limits'\ndriver = 'directory'\npath = '{directory}'"));
+
+    let uri = format!("fs:posix:prefix={directory}/");
+    let panel = |command, parameters| call(address, "panel-token", command, parameters);
+    let list = json!({ "dictUri": uri, "prefix": "shared/quota/" });
+    assert_eq!(
+        panel("dictSet", json!({ "dictUri": uri, "key": "shared/quota/ada", "value": "5G" })),
+        json!([])
+    );
+    assert_eq!(node.read("mail/limits/quota/ada"), "5G");
+    assert_eq!(panel("dictIter", list.clone()), json!([{ "key": "shared/quota/ada", "value": "5G" }]));
+    assert_eq!(call(address, "billing-token", "dictIter", list.clone())["exitCode"], 77);
+
+    let other = format!("fs:posix:prefix={}/", node.path("mail").display());
+    for (uri, key) in [(&other, "shared/x"), (&uri, "shared/../x"), (&uri, "x")] {
+        let reply = panel("dictSet", json!({ "dictUri": uri, "key": key, "value": "1" }));
+        assert!(reply["exitCode"].as_u64() > Some(0) && !node.path("mail/x").exists(), "{key}");
+    }
+
+    assert_eq!(panel("dictUnset", json!({ "dictUri": uri, "key": "shared/quota/ada" })), json!([]));
+    assert_eq!(panel("dictIter", list), json!([]));
+    assert!(!node.read("state/audit.jsonl").contains("5G"));
+}

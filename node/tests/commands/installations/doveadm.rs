@@ -18,6 +18,8 @@ const CALLS: &str = "quota recalc -u ADA; quota get -u ADA; -f flow quota get -A
     mailbox unsubscribe -u ADA A.B; mailbox delete -u ADA A.B; sieve list -u ADA; sieve get -u ADA main; \
     sieve get -u ADA missing; purge -A; force-resync -u ADA *; pw -s SHA256 -p -x; pw -t {PLAIN}x -p x; \
     pw -t {PLAIN}x -p y; user *; user -f home ADA; user -f home unknown; log reopen; auth cache flush; \
+    mailbox path -u ADA INBOX; mailbox path -u ADA Junk; dict set file:DICT shared/a/b -1; dict get file:DICT shared/a/b; \
+    dict iter file:DICT shared/a/; dict unset file:DICT shared/a/b; dict get file:DICT shared/a/b; \
     index -u ADA INBOX; expunge -u ADA mailbox Junk sentbefore 30d; -f flow fetch -u ADA size.virtual mailbox INBOX; \
     mailbox create -s -u ADA C C.D; move -u ADA C.D mailbox INBOX header subject one; mailbox delete -e -u ADA C.D; \
     mailbox rename -s -u ADA C.D C.E; mailbox list -s -u ADA; mailbox status -u ADA messages C.E; \
@@ -30,12 +32,13 @@ fn the_output_and_the_exit_codes_are_those_of_doveadm() {
 
     let (config, link) = (site.node.path("dovecot.conf"), site.node.path("doveadm"));
     std::os::unix::fs::symlink(ROOST, &link).unwrap();
+    let dict = site.node.path("run/dict").display().to_string();
     let call = |program: &str, words: &str| {
         let mut command = Command::new(program);
         command
             .arg("-c")
             .arg(&config)
-            .args(words.replace("ADA", ADA).split(' '))
+            .args(words.replace("ADA", ADA).replace("DICT", &dict).split(' '))
             .env("ROOST_CONFIG", config.with_file_name("roost.toml"));
         let ran = CliOutput::from(command.output().unwrap());
         eprint!("{}", ran.stderr);
@@ -50,6 +53,9 @@ fn the_output_and_the_exit_codes_are_those_of_doveadm() {
     };
     let expected: Vec<_> = CALLS.split("; ").map(|words| (words, call("/usr/bin/doveadm", words))).collect();
     site.switch(&[]);
+    std::fs::remove_file(&dict).unwrap();
+    site.node
+        .restart_with("[mail]", &format!("[[dict]]\nname = 'own'\ndriver = 'file'\npath = '{dict}'\n[mail]"));
     let link = link.to_str().unwrap();
     expected.iter().for_each(|(words, result)| assert_eq!(&call(link, words), result, "{words}"));
 
@@ -64,6 +70,16 @@ fn the_output_and_the_exit_codes_are_those_of_doveadm() {
     assert_eq!(call(link, &format!("-o plugin/quota= backup -u ADA {backup}")).0, 0);
     assert_eq!(call(link, &format!("import -u {GRACE} {backup}  all")).0, 0);
     assert_eq!(site.node.inbox_subjects(GRACE), ["one", "restored"]);
+
+    site.node.roost(&["expunge", GRACE, "mailbox", "INBOX", "subject", "one"]).ok();
+    assert_eq!(call(link, &format!("sync -u {GRACE} {backup}")).0, 73, "it would have to write to the store");
+    assert_eq!(call(link, &format!("sync -1R -u {GRACE} {backup}")).0, 0);
+    assert_eq!(site.node.inbox_subjects(GRACE), ["restored", "one"]);
+
+    assert!(call(link, "replicator status").1.contains(&"Total number of known users 2".to_owned()));
+    assert_eq!(call(link, "replicator status ADA").1[0], "ada@example.org none -");
+    assert!(call(link, "director status").1.iter().any(|line| line.ends_with(" up")));
+    assert_eq!(call(link, "service status lmtp"), (0, vec!["listening: y".into(), "name: lmtp".into()]));
 
     let _session = site.session();
     assert!(call(link, "who ADA").1[0].starts_with("ada@example.org 1 imap"));

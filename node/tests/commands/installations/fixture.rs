@@ -280,7 +280,7 @@ impl Installation {
     }
 }
 
-fn usr(is_2_4: bool) -> String {
+pub(super) fn usr(is_2_4: bool) -> String {
     if is_2_4 {
         Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("dovecot-2.4/usr").display().to_string()
     } else {

@@ -1,7 +1,10 @@
 //! Roost takes over installations that are shaped like common ones. Each `.txt` file here has the files of one.
 
+mod debian;
 mod doveadm;
 mod fixture;
+mod locations;
+mod moving_users;
 mod office;
 mod rehearsal;
 mod separate_directories;

@@ -1,7 +1,14 @@
 //! Two sites start on the stores of the two servers of a pair.
 
-use crate::fixtures::node::{ADA, GRACE, Node, eventually};
-use crate::fixtures::pair::{Pair, pair};
+use std::net::SocketAddr;
+use std::path::Path;
+
+use testkit::socket::Endpoint;
+
+use super::dsync::{DATE, fill, letter};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually, run};
+use crate::fixtures::old_server::{Dovecot, Session, account};
+use crate::fixtures::pair::{Pair, addresses, pair, pki};
 use crate::user_databases::deliver;
 
 /// Both sites get the same Maildirs, with one message for each user.
@@ -50,4 +57,116 @@ fn neither_site_touches_a_store_before_its_manual_adoption() {
     adopt(&sites.b);
     eventually("site b has the new mail", || (sites.b.inbox_subjects(ADA) == ["old", "new"]).then_some(()));
     assert!(!is_served(&sites.a, "grace") && !is_served(&sites.b, "grace"));
+}
+
+const LARGE_MESSAGES: u32 = 60;
+const LINES: usize = 800;
+
+/// Imports one server's configuration, and completes the comments at its end as the manual says.
+fn import(old: &Dovecot, slot: usize, peers: [SocketAddr; 2], pki: &Path) -> Node {
+    let mut node = Node::start();
+    node.stop();
+
+    let site = ["a", "b"][slot];
+    let [config, state, socket] = [old.path("dovecot.conf"), node.path("state2"), node.path("run/admin")];
+    let line = format!(
+        "config import {} --site {site} --slot {slot} --state-dir {} --admin-socket {}",
+        config.display(),
+        state.display(),
+        socket.display()
+    );
+    let imported = run(&line.split(' ').collect::<Vec<_>>(), b"").stdout;
+
+    let (own, comments) = imported.split_once("complete these:").unwrap();
+    let own = own.replace("[listen]\n", &format!("[listen]\npeer = \"{}\"\n", peers[slot]));
+    let completed = comments
+        .replace("\n#", "\n")
+        .replace("pki/node", &format!("pki/{site}-1"))
+        .replace("pki/", &format!("{}/", pki.display()))
+        .replace("127.0.0.1:7001", &peers[1 - slot].to_string());
+    node.write("roost.toml", &(own + &completed));
+    node
+}
+
+fn sent_bytes(site: &Node) -> f64 {
+    let stats = site.roost(&["stats", "--json"]).json();
+    let by_class = stats["metrics"]["roost_replication_sent_bytes_total"].as_object().unwrap();
+    by_class.values().filter_map(serde_json::Value::as_f64).sum()
+}
+
+fn fill_pair(old: &[Dovecot; 2]) {
+    fill(&old[0].imap(), "INBOX.", '.');
+    let hurry = || old[0].doveadm(&["replicator", "replicate", "*"]);
+    eventually("the first sync", || {
+        hurry();
+        old[1].path("mail/ada/storage/m.1").exists().then_some(())
+    });
+
+    let mut client = Session::login(&old[0].imap());
+    for number in 0..LARGE_MESSAGES {
+        client.append("INBOX", "", DATE, &(letter(number) + &format!("{number:062}\r\n").repeat(LINES)));
+    }
+    eventually("the servers agree", || {
+        hurry();
+        (account(&old[0].imap()) == account(&old[1].imap())).then_some(())
+    });
+}
+
+fn append_letters(address: &Endpoint, numbers: std::ops::Range<u32>) {
+    let mut client = Session::login(address);
+    numbers.for_each(|number| client.append("INBOX", "", DATE, &letter(number)));
+}
+
+#[test]
+fn a_real_pair_becomes_one_history_without_sending_its_mail() {
+    let Some(mut old) = Dovecot::pair() else { return };
+    fill_pair(&old);
+    let [at_a, at_b] = old.each_ref().map(Dovecot::imap);
+    let pki = pki(&["a", "b"]);
+    let peers = addresses();
+    let [mut a, mut b] = [0, 1].map(|slot| import(&old[slot], slot, peers, pki.path()));
+    old.iter_mut().for_each(Dovecot::stop);
+
+    // Users work at site a before site b has started.
+    a.start_again();
+    let mut client = Session::login(&at_a);
+    for command in [
+        "SELECT INBOX",
+        "UID STORE 1 -FLAGS (\\Seen)",
+        "UID MOVE 3 INBOX.Empty",
+        "UID STORE 4:8 +FLAGS (\\Deleted)",
+        "EXPUNGE",
+        "DELETE INBOX.Entw&APw-rfe.2019",
+        "UNSUBSCRIBE INBOX.Empty",
+    ] {
+        client.request(command);
+    }
+    let before = account(&at_a);
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| append_letters(&at_a, 100..120));
+        b.start_again();
+        append_letters(&at_b, 200..205);
+    });
+    let after = eventually("the sites agree", || {
+        let here = account(&at_a);
+        let has_all = here["INBOX"].messages.len() == before["INBOX"].messages.len() + 25;
+        (has_all && here == account(&at_b)).then_some(here)
+    });
+
+    assert_eq!(after.keys().collect::<Vec<_>>(), before.keys().collect::<Vec<_>>());
+    for (name, mailbox) in &before {
+        assert_eq!(after[name].uid_validity, mailbox.uid_validity, "{name}");
+        for (uid, message) in &mailbox.messages {
+            assert!(after[name].messages.get(uid) == Some(message), "{name} {uid}");
+        }
+    }
+    assert!(!Session::login(&at_b).request("LSUB \"\" *").contains("Empty"));
+
+    let share = (sent_bytes(&a) + sent_bytes(&b)) / (f64::from(LARGE_MESSAGES) * LINES as f64 * 64.0);
+    println!("{:.1} % of the mail's size has crossed the link", share * 100.0);
+    assert!(share < 0.05);
+    for site in [&a, &b] {
+        site.roost(&["verify", ADA]).ok();
+    }
 }

@@ -13,6 +13,7 @@ mod missing_home;
 mod objects;
 mod older_copy;
 mod on_nfs;
+mod own_uids;
 mod resting;
 mod restore;
 mod retention;

@@ -113,3 +113,30 @@ fn what_dovecot_had_turned_off_can_stay_off() {
     client.request(&format!("SETACL INBOX {GRACE} lr"));
     client.request("DELETEACL INBOX anyone");
 }
+
+#[test]
+fn a_flush_empties_the_cache_of_a_database() {
+    let mut node = Node::start();
+    let sql = |node: &Node, statement: &str| {
+        let sqlite = std::process::Command::new("sqlite3").arg(node.path("run/db")).arg(statement).status();
+        assert!(sqlite.unwrap().success());
+    };
+    sql(
+        &node,
+        &format!("CREATE TABLE u (name, password); INSERT INTO u VALUES ('{ADA}', '{{PLAIN}}secret')"),
+    );
+
+    let database = format!(
+        "driver = 'sql'\nurl = 'sqlite://{}'\npassword_query = \"SELECT password FROM u WHERE name = '%u'\"",
+        node.path("run/db").display()
+    );
+    node.edit_config("[auth]\n", "[auth]\ncache = '1h'\n");
+    node.restart_with("driver = \"passwd-file\"\npath = \"users\"", &database);
+
+    let log_in = || node.roost(&["auth", "test", ADA, "secret"]);
+    log_in().ok();
+    sql(&node, "UPDATE u SET password = '{PLAIN}changed'");
+    log_in().ok();
+    assert!(!node.roost(&["doveadm", "auth", "cache", "flush"]).ok().starts_with("0 "));
+    log_in().fails(77);
+}

@@ -8,7 +8,7 @@ use model::UidValidity;
 use model::state::Mailbox;
 use store::dovecot::{LegacyMailbox, LegacyStore, MboxFile, MboxFingerprint};
 use store::format::convert::StoreType;
-use store::format::maildir::directory_of;
+use store::format::maildir::{directory_of, linked_inbox};
 use store::strays::{Stray, StraySearch};
 
 use crate::owner::admin::verify::Problem;
@@ -79,20 +79,23 @@ impl LeftOutCheck {
 
         if format.store_type() == StoreType::Maildir {
             let served = shown.mailboxes.iter().filter(|(_, entry)| entry.view.is_some());
-            search.maildirs.extend(served.map(|(name, _)| directory_of(home.maildir(), name)));
+            search.maildirs.extend(linked_inbox(&**fs, home.maildir()));
+            search.maildirs.extend(served.map(|(name, _)| directory_of(home.tree(), name)));
         } else {
             search.converted = store::format::convert::converted_names(&**fs, home).unwrap_or_default();
         }
         search
     }
 
-    fn left_in_legacy(&self, legacy: &LegacyStore, shown: &Snapshot) -> Vec<Stray> {
+    pub(super) fn left_in_legacy(&self, legacy: &LegacyStore, shown: &Snapshot) -> Vec<Stray> {
+        let retaken = store::dovecot::retaken::read(&*self.setup.fs, &self.setup.home);
         let mut strays = Vec::new();
         for mailbox in &legacy.mailboxes {
-            let count = self.count_unadopted(mailbox, shown);
+            let first = mailbox.uid_validity.and_then(|validity| retaken.get(&validity));
+            let count = self.count_unadopted(mailbox, first.copied().unwrap_or(0), shown);
             if count > 0 {
                 let why = format!(
-                    "{count} messages of {} were added after the account was taken over",
+                    "{count} messages of {} were added after the account was taken over; `roost adopt` copies them",
                     mailbox.name
                 );
                 strays.push(Stray { path: legacy.root.clone(), why });
@@ -101,8 +104,8 @@ impl LeftOutCheck {
         strays
     }
 
-    /// Counts the messages whose UID the account has not reached, or has given to a message of its own.
-    fn count_unadopted(&self, legacy: &LegacyMailbox, shown: &Snapshot) -> usize {
+    /// Counts the messages from the UID `first` on whose UID the account has not reached, or has given to a message of its own.
+    fn count_unadopted(&self, legacy: &LegacyMailbox, first: u32, shown: &Snapshot) -> usize {
         let Some(validity) = legacy.uid_validity.and_then(UidValidity::new) else { return 0 };
         let view = shown.by_name(&legacy.name).and_then(|entry| entry.view.as_ref());
         let view = view.filter(|view| view.uid_validity == validity);
@@ -115,6 +118,7 @@ impl LeftOutCheck {
         let greatest = adopted.map(|known| known.greatest_uid(validity)).max().unwrap_or(0);
         let is_own =
             |uid| view.and_then(|view| view.by_uid(uid)).is_some_and(|ours| !ours.entry.is_imported());
-        legacy.messages.iter().filter(|message| message.uid.get() > greatest || is_own(message.uid)).count()
+        let later = legacy.messages.iter().filter(|message| message.uid.get() >= first);
+        later.filter(|message| message.uid.get() > greatest || is_own(message.uid)).count()
     }
 }

@@ -105,6 +105,12 @@ impl BodyVerifier {
         (self.verified.messages + self.verified.kept + self.verified.read_before, self.total)
     }
 
+    /// Whether another server has added mail to this store since the account adopted it. Blocks on disk I/O.
+    pub fn lacks_mail_of(&self, adopted: &store::dovecot::LegacyStore, shown: &Snapshot) -> bool {
+        let is_read_only = self.format.legacy_store().is_ok_and(|store| store.is_some());
+        is_read_only && !self.left_out.left_in_legacy(adopted, shown).is_empty()
+    }
+
     /// The number of bytes read.
     pub fn bytes(&self) -> u64 {
         self.verified.bytes

@@ -12,19 +12,22 @@ use std::sync::Arc;
 use model::{MailboxId, MessageId, Op, Stamp, Uid};
 use nfs_compat::ErrorKind;
 use store::dovecot::Guids;
+use store::dovecot::attributes;
 use store::format::MailboxLists;
 use store::format::maildir::UidlistLine;
 
 use crate::api::Refused;
+use crate::api::metadata::{AnnotationRefused, VALUE_BYTES_MAX};
 use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::persist::rescan::imported_message;
 use crate::snapshot::MailboxView;
 use crate::snapshot::legacy_metadata::{GUID, MARKED, POP3_ORDER, QUOTA, key};
+use crate::snapshot::metadata::MetadataKey;
 
 /// Maximum pairs in one value, which keeps it within the size limit for user metadata.
-const ORDERS_MAX: usize = crate::api::metadata::VALUE_BYTES_MAX / 8;
+const ORDERS_MAX: usize = VALUE_BYTES_MAX / 8;
 
 impl Owner {
     pub(crate) fn record_guid(
@@ -35,7 +38,30 @@ impl Owner {
     ) -> Result<(), Refused> {
         if let Some(guid) = guid {
             self.record_legacy(now, Some(id), key(self.uid_validity(id)?, GUID), guid.to_vec());
+            self.adopt_attributes(now, id, guid)?;
         }
+        Ok(())
+    }
+
+    /// Journals the METADATA of the mailbox with this legacy GUID. That of INBOX includes the server's.
+    fn adopt_attributes(&mut self, now: Now, id: MailboxId, guid: [u8; 16]) -> Result<(), Refused> {
+        let Some(path) = self.setup.home.storage.attributes.clone() else { return Ok(()) };
+        let mut all = match self.adoption.attributes.take() {
+            Some(all) => all,
+            None => attributes::read(&*self.setup.fs, &path).map_err(|error| refused_by_disk(&error))?,
+        };
+
+        for attribute in all.remove(&guid).unwrap_or_default() {
+            match MetadataKey::new(&attribute.name) {
+                Ok(key) if attribute.value.len() <= VALUE_BYTES_MAX => {
+                    let mailbox = (!attribute.is_of_server).then_some(id);
+                    self.record_legacy(now, mailbox, key.as_str().to_owned(), attribute.value);
+                }
+                Ok(_) => self.report_skipped(&path, AnnotationRefused::TooLarge, "a METADATA entry"),
+                Err(why) => self.report_skipped(&path, why, "a METADATA entry"),
+            }
+        }
+        self.adoption.attributes = Some(all);
         Ok(())
     }
 

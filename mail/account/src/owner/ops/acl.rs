@@ -86,6 +86,11 @@ impl Owner {
             self.report_skipped(&file, &damage.what, "the rights granted by this access list");
         }
 
+        if former.restricts_owner() {
+            let mailbox = self.display_name(mailbox);
+            tracing::warn!(user = self.setup.user, %mailbox, "dovecot-acl restricts the owner, who now has all rights");
+        }
+
         let list = former.list(&self.setup.user).into_iter();
         let list: Vec<_> = list.map(|(name, rights)| (name.to_string(), rights)).collect();
         let bad = list.iter().find(|(identifier, _)| !is_identifier(identifier));

@@ -34,6 +34,11 @@ impl Owner {
 
         for ConfiguredMailbox { name, create, subscribe, .. } in self.setup.configured.clone() {
             let named = self.image.view_builder.named(&self.image.state, &name);
+            // INBOX is never missing, so its subscription has no creation to go with.
+            let is_inbox_new = name.is_inbox() && !self.image.state.has_had_subscription(name.as_str());
+            if create && subscribe && is_inbox_new && self.has_inbox() {
+                self.subscribe_created(now, &name);
+            }
             if !create || named.is_some_and(|named| named.exists) || self.existed_before(&name) {
                 continue;
             }

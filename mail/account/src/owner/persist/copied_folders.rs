@@ -53,9 +53,9 @@ impl Owner {
         let is_copy = match self.image.view_builder.name_of(&self.image.state, id) {
             Some(name) if name == found.name => false,
             Some(name) => {
-                let root = self.setup.home.maildir();
+                let tree = self.setup.home.tree();
                 let is_in_place = |other: &FoundMailbox| {
-                    other.id == Some(id) && directory_of(root, &other.name) == directory_of(root, &name)
+                    other.id == Some(id) && directory_of(tree, &other.name) == directory_of(tree, &name)
                 };
                 listing.iter().any(is_in_place) && self.is_copy_of_live(maildir, &found.name, id, &name)?
             }

@@ -106,13 +106,13 @@ impl Owner {
 
         let found = self.list_directories(now)?;
         let state = &self.image.state;
-        let root = self.setup.home.maildir();
+        let tree = self.setup.home.tree();
         let names = self.image.view_builder.names(state);
         let mut in_place = HashSet::new();
         let is_right = |found: &FoundMailbox| match found.id.map(|id| (id, names.name_of(id))) {
             // A name that Maildir++ cannot represent is stored under a different directory name.
             Some((id, Some(name))) => {
-                (*name == found.name || directory_of(root, name) == directory_of(root, &found.name))
+                (*name == found.name || directory_of(tree, name) == directory_of(tree, &found.name))
                     && in_place.insert(id)
             }
             Some((id, None)) => state.mailbox(id).is_none_or(Mailbox::is_live),

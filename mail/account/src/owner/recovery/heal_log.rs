@@ -176,8 +176,8 @@ impl Owner {
     /// The mailbox's directory in the Maildir.
     pub(crate) fn maildir_of(&mut self, id: MailboxId) -> PathBuf {
         let name = self.image.view_builder.name_of(&self.image.state, id);
-        let root = self.setup.home.maildir();
-        name.map_or_else(|| root.to_owned(), |name| directory_of(root, &name))
+        let tree = self.setup.home.tree();
+        name.map_or_else(|| tree.root.to_owned(), |name| directory_of(tree, &name))
     }
 
     /// A shell pattern for a message file, whose subdirectory and suffix change with its flags.

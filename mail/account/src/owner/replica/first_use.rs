@@ -94,7 +94,7 @@ impl Owner {
     /// Whether a Maildir folder has no messages, and no index or list from which a client could know a UIDVALIDITY.
     fn is_empty_directory(&self, found: &FoundMailbox) -> bool {
         let Setup { fs, format, home, .. } = &self.setup;
-        let directory = directory_of(home.maildir(), &found.name);
+        let directory = directory_of(home.tree(), &found.name);
         let has_no_files = |part| fs.read_dir(&directory.join(part)).is_ok_and(|files| files.is_empty());
         found.id.is_none()
             && ["new", "cur"].into_iter().all(has_no_files)

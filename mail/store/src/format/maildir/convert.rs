@@ -31,7 +31,7 @@ impl Maildir {
             Err(error) if error.is_not_found() => error,
             opened => return opened,
         };
-        for (_, directory) in layout::scan(&*self.fs, &self.root)? {
+        for (_, directory) in layout::scan(&*self.fs, self.tree())? {
             if let Some(path) = self.hold.find_in_mailbox(&directory, base)? {
                 return self.body(self.fs.open(&path)?, base, None);
             }
@@ -47,7 +47,7 @@ impl Maildir {
         };
         self.hold.sweep(i64::MAX, &is_converted)?;
 
-        let mut directories = layout::scan(&*self.fs, &self.root)?;
+        let mut directories = layout::scan(&*self.fs, self.tree())?;
         let mut remaining = 0;
         directories.sort_by_key(|(_, directory)| *directory == self.root);
         for (_, directory) in directories {

@@ -80,7 +80,7 @@ impl Maildir {
     }
 
     fn found_directory(&self, name: &MailboxName) -> Result<PathBuf> {
-        layout::legacy_path(&*self.fs, &self.root, name)
+        layout::legacy_path(&*self.fs, self.tree(), name)
     }
 
     fn rename_messages(&self, directory: &Path, now_unix_us: u64) -> Result<()> {

@@ -52,9 +52,9 @@ impl Maildir {
         let entries = self.root_entries()?;
         let mut mailboxes = Vec::new();
         let mut is_regular = !entries.iter().any(is_aside);
-        for (name, directory) in layout::mailboxes_among(&*self.fs, &self.root, &entries)? {
+        for (name, directory) in layout::mailboxes_among(&*self.fs, self.tree(), &entries)? {
             let id = layout::read_id(&*self.fs, &directory)?;
-            is_regular &= directory == layout::path(&self.root, &name);
+            is_regular &= directory == layout::path(self.tree(), &name);
             // A substitute directory without an id is Roost's own interrupted creation, which will be
             // resumed.
             if id.is_some() || !layout::is_substitute(&name) {
@@ -81,7 +81,7 @@ impl Maildir {
     /// Lists the directories of all mailboxes, including those moved aside.
     pub(super) fn all_directories(&self) -> Result<Vec<PathBuf>> {
         let entries = self.root_entries()?;
-        let named = layout::mailboxes_among(&*self.fs, &self.root, &entries)?;
+        let named = layout::mailboxes_among(&*self.fs, self.tree(), &entries)?;
         let aside = entries.iter().filter(|entry| is_aside(entry)).map(|entry| self.root.join(&entry.name));
         Ok(named.into_iter().map(|(_, directory)| directory).chain(aside).collect())
     }
@@ -105,7 +105,7 @@ impl Maildir {
         let is_first = self.mailboxes.lock().is_empty();
         let made = if is_first && listing.as_ref().is_some_and(|listing| listing.is_regular) {
             for (id, name) in wanted {
-                self.remember(*id, name.clone(), layout::path(&self.root, name));
+                self.remember(*id, name.clone(), layout::path(self.tree(), name));
             }
             Vec::new()
         } else {
@@ -218,7 +218,7 @@ impl Maildir {
                 }
                 Some((_, directory)) => {
                     let aside = self.rename_mailbox(*id, &directory, name, now_unix_s)?;
-                    self.remember(*id, name.clone(), layout::path(&self.root, name));
+                    self.remember(*id, name.clone(), layout::path(self.tree(), name));
                     aside
                 }
                 None => {
@@ -266,7 +266,7 @@ impl Maildir {
         name: &MailboxName,
         now_unix_s: i64,
     ) -> Result<Option<(MailboxId, PathBuf)>> {
-        let to = layout::path(&self.root, name);
+        let to = layout::path(self.tree(), name);
         if name.is_inbox() {
             // INBOX is always the root. Its contents were moved into a folder externally, so that folder
             // becomes a separate mailbox.
@@ -308,10 +308,10 @@ impl Maildir {
     /// Creates a mailbox's directory. If another mailbox's directory is in the way, moves that aside and
     /// returns it.
     fn create_mailbox(&self, id: MailboxId, name: &MailboxName) -> Result<Option<(MailboxId, PathBuf)>> {
-        let to = layout::path(&self.root, name);
+        let to = layout::path(self.tree(), name);
         let theirs = layout::read_id(&*self.fs, &to)?.filter(|theirs| *theirs != id);
         let aside = if theirs.is_some() && !name.is_inbox() { Some(self.move_aside(&to, id)?) } else { None };
-        let directory = layout::create(&*self.fs, &self.root, name, id)?;
+        let directory = layout::create(&*self.fs, self.tree(), name, id)?;
         // The cached state describes the old directory.
         self.mailboxes.lock().remove(&id);
         self.remember(id, name.clone(), directory);
@@ -336,7 +336,7 @@ impl Maildir {
             }
         }
 
-        for (name, directory) in layout::mailboxes_among(&*self.fs, &self.root, &entries)? {
+        for (name, directory) in layout::mailboxes_among(&*self.fs, self.tree(), &entries)? {
             if let Some(id) = layout::read_id(&*self.fs, &directory)? {
                 carried.push((id, Some(name), directory));
             }

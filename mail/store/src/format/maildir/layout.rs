@@ -13,6 +13,8 @@ use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName, NameError};
 use nfs_compat::{DirEntry, EntryKind, ErrorKind, Fs, Result, publish};
 
+use super::NameEscape;
+
 /// The file in each mailbox directory that holds the mailbox id as 32 hex digits.
 pub(super) const ID_FILE: &str = "roost-mailbox";
 /// Roost's state directory. It looks like a mailbox if the home is itself a Maildir, but is never treated as
@@ -20,6 +22,13 @@ pub(super) const ID_FILE: &str = "roost-mailbox";
 const STATE_DIRECTORY: &str = ".roost";
 /// Longest directory entry.
 const ENTRY_BYTES_MAX: usize = 255;
+
+/// A Maildir++ tree.
+#[derive(Clone, Copy)]
+pub struct Tree<'a> {
+    pub root: &'a Path,
+    pub escape: NameEscape,
+}
 
 /// Returns the directory name for a mailbox, or `None` for INBOX. Fails if Maildir++ cannot represent the
 /// name.
@@ -76,13 +85,25 @@ fn utf8_name(entry: &str, is_there: impl Fn(&str) -> bool) -> Option<MailboxName
     (leads_back && !is_there(&directory)).then_some(name)
 }
 
+/// The name that clients see for a directory entry, if that name leads back to it.
+fn shown_name(escape: NameEscape, entry: &str, is_there: impl Fn(&str) -> bool) -> Option<MailboxName> {
+    let stored = mailbox_name(entry).or_else(|| utf8_name(entry, is_there))?;
+    let shown = escape.shown(stored.clone());
+    (escape.stored(&shown) == stored).then_some(shown)
+}
+
+/// The directory that `INBOX=` has named, to which the root's `cur`, `new` and `tmp` then lead.
+pub fn linked_inbox(fs: &dyn Fs, root: &Path) -> Option<PathBuf> {
+    Some(root.join(fs.read_link(&root.join("cur")).ok()?.parent()?))
+}
+
 fn utf8_directory(name: &MailboxName) -> String {
     name.levels().flat_map(|level| [".", level]).collect()
 }
 
 /// Returns the directory path for a mailbox name that has already been validated.
-pub fn path(root: &Path, name: &MailboxName) -> PathBuf {
-    match directory_name(name) {
+pub fn path(Tree { root, escape }: Tree<'_>, name: &MailboxName) -> PathBuf {
+    match directory_name(&escape.stored(name)) {
         Ok(Some(directory)) => root.join(directory),
         Ok(None) => root.to_owned(),
         // Maildir++ cannot represent this name from another format, so use a substitute directory.
@@ -91,15 +112,16 @@ pub fn path(root: &Path, name: &MailboxName) -> PathBuf {
 }
 
 /// Returns the directory path of a mailbox created by another program, which may have used a UTF-8 name.
-pub(super) fn legacy_path(fs: &dyn Fs, root: &Path, name: &MailboxName) -> Result<PathBuf> {
-    let directory = path(root, name);
+pub(super) fn legacy_path(fs: &dyn Fs, tree: Tree<'_>, name: &MailboxName) -> Result<PathBuf> {
+    let directory = path(tree, name);
+    let name = &tree.escape.stored(name);
     let former = utf8_directory(name);
     // An entry that is valid modified UTF-7 belongs to a different mailbox.
     let is_utf8 = former.len() <= ENTRY_BYTES_MAX && utf8_name(&former, |_| false).as_ref() == Some(name);
     if !is_utf8 || fs.exists(&directory)? {
         return Ok(directory);
     }
-    let former = root.join(former);
+    let former = tree.root.join(former);
     Ok(if fs.exists(&former)? { former } else { directory })
 }
 
@@ -113,19 +135,19 @@ fn substitute_directory(name: &MailboxName) -> String {
 }
 
 /// Lists all mailboxes on disk. INBOX is included only if the root has `cur`.
-pub(crate) fn scan(fs: &dyn Fs, root: &Path) -> Result<Vec<(MailboxName, PathBuf)>> {
-    let entries = match fs.read_dir(root) {
+pub(crate) fn scan(fs: &dyn Fs, tree: Tree<'_>) -> Result<Vec<(MailboxName, PathBuf)>> {
+    let entries = match fs.read_dir(tree.root) {
         Ok(entries) => entries,
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    mailboxes_among(fs, root, &entries)
+    mailboxes_among(fs, tree, &entries)
 }
 
 /// Like [`scan`], for a listing of the root.
 pub(super) fn mailboxes_among(
     fs: &dyn Fs,
-    root: &Path,
+    Tree { root, escape }: Tree<'_>,
     entries: &[DirEntry],
 ) -> Result<Vec<(MailboxName, PathBuf)>> {
     let mut found = Vec::new();
@@ -135,7 +157,7 @@ pub(super) fn mailboxes_among(
         let Some(text) = entry.name.to_str() else { continue };
         if text == "cur" {
             found.push((MailboxName::inbox(), root.to_owned()));
-        } else if let Some(name) = mailbox_name(text).or_else(|| utf8_name(text, is_there))
+        } else if let Some(name) = shown_name(escape, text, is_there)
             && is_directory(fs, root, entry)?
         {
             found.push((name, root.join(text)));
@@ -147,7 +169,7 @@ pub(super) fn mailboxes_among(
 }
 
 /// Lists directories that look like mailboxes but have no valid name. Their mail is not served.
-pub(crate) fn unmapped_directories(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn unmapped_directories(fs: &dyn Fs, Tree { root, escape }: Tree<'_>) -> Result<Vec<PathBuf>> {
     let entries = match fs.read_dir(root) {
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         entries => entries?,
@@ -158,14 +180,14 @@ pub(crate) fn unmapped_directories(fs: &dyn Fs, root: &Path) -> Result<Vec<PathB
     let is_there = |name: &str| all.contains(name);
     for entry in &entries {
         let text = entry.name.to_string_lossy();
-        let is_named = || mailbox_name(&text).is_some() || utf8_name(&text, is_there).is_some();
+        let is_named = || shown_name(escape, &text, is_there).is_some();
         // Two leading dots mark a mailbox that is being moved or deleted.
         if text.starts_with('.') && !text.starts_with("..") && text != STATE_DIRECTORY && !is_named() {
             let directory = root.join(&entry.name);
             match fs.exists(&directory.join("cur")) {
-                Ok(true) => found.push(directory),
+                Ok(true) if linked_inbox(fs, root).as_ref() != Some(&directory) => found.push(directory),
                 Err(error) if !is_broken_path(&error) => return Err(error),
-                Ok(false) | Err(_) => {}
+                Ok(_) | Err(_) => {}
             }
         }
     }
@@ -226,12 +248,12 @@ pub(super) fn write_id(fs: &dyn Fs, directory: &Path, id: MailboxId) -> Result<(
 }
 
 /// Durably creates the missing parts of a mailbox directory, keeping existing contents.
-pub(super) fn create(fs: &dyn Fs, root: &Path, name: &MailboxName, id: MailboxId) -> Result<PathBuf> {
-    let directory = path(root, name);
-    let former = legacy_path(fs, root, name)?;
+pub(super) fn create(fs: &dyn Fs, tree: Tree<'_>, name: &MailboxName, id: MailboxId) -> Result<PathBuf> {
+    let directory = path(tree, name);
+    let former = legacy_path(fs, tree, name)?;
     if former != directory {
         fs.rename(&former, &directory)?;
-        fs.sync_dir(root)?;
+        fs.sync_dir(tree.root)?;
     }
 
     fs.create_dir_all(&directory)?;

@@ -42,14 +42,16 @@ pub(crate) mod keywords;
 pub(crate) mod layout;
 pub(crate) mod lists;
 mod mailbox;
+mod name_escape;
 mod name_lookup;
 mod placement;
 mod repair;
 mod saved_times;
 
 pub use filename::{arrival_order, base_epoch, named_size, named_wire_size};
-pub use layout::path as directory_of;
+pub use layout::{Tree, linked_inbox, path as directory_of};
 pub use lists::UidlistLine;
+pub use name_escape::NameEscape;
 pub use saved_times::{DirectoryTimes, RootTime};
 
 /// Attempts to find a file that is being renamed concurrently before it is considered missing. Dovecot uses
@@ -62,6 +64,7 @@ const FOREIGN_STAGE: Duration = Duration::from_secs(36 * 60 * 60);
 
 /// The Maildir of one account.
 pub struct Maildir {
+    escape: NameEscape,
     fs: Arc<dyn Fs>,
     root: PathBuf,
     hold: Hold,
@@ -83,6 +86,7 @@ impl Maildir {
     pub fn new(fs: Arc<dyn Fs>, home: &Home) -> Self {
         Self {
             root: home.maildir().to_owned(),
+            escape: home.storage.name_escape,
             hold: Hold::new(Arc::clone(&fs), home.hold()),
             fs,
             mailboxes: Mutex::default(),
@@ -93,6 +97,10 @@ impl Maildir {
             keywords: Mutex::new(Arc::from([])),
             encoding: home.storage.encoding.clone(),
         }
+    }
+
+    fn tree(&self) -> Tree<'_> {
+        Tree { root: &self.root, escape: self.escape }
     }
 
     /// Durably writes a file in `tmp`. The base must not be journaled yet, because a crash can leave the file
@@ -121,7 +129,7 @@ impl Maildir {
         if let Some(mailbox) = self.mailboxes.lock().get(&id) {
             return Ok(Arc::clone(mailbox));
         }
-        for (name, directory) in layout::scan(&*self.fs, &self.root)? {
+        for (name, directory) in layout::scan(&*self.fs, self.tree())? {
             if layout::read_id(&*self.fs, &directory)? == Some(id) {
                 return Ok(self.remember(id, name, directory));
             }
@@ -259,11 +267,11 @@ impl MailboxDirectories for Maildir {
     }
 
     fn unmapped_directories(&self) -> Result<Vec<PathBuf>> {
-        layout::unmapped_directories(&*self.fs, &self.root)
+        layout::unmapped_directories(&*self.fs, self.tree())
     }
 
     fn check_name(&self, name: &MailboxName) -> Result<(), NameError> {
-        layout::directory_name(name).map(|_| ())
+        layout::directory_name(&self.escape.stored(name)).map(|_| ())
     }
 
     fn reconcile_mailboxes(
@@ -287,7 +295,7 @@ impl MailboxDirectories for Maildir {
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
         *self.found.lock() = None;
-        let directory = layout::create(&*self.fs, &self.root, found, id)?;
+        let directory = layout::create(&*self.fs, self.tree(), found, id)?;
         self.remember(id, found.clone(), directory);
         Ok(())
     }
@@ -402,7 +410,7 @@ impl BodyStore for Maildir {
         *self.found.lock() = None;
 
         let foreign_before = unix_time(before_unix_s).checked_sub(FOREIGN_STAGE);
-        for (_, directory) in layout::scan(&*self.fs, &self.root)? {
+        for (_, directory) in layout::scan(&*self.fs, self.tree())? {
             removed += self.sweep_unpublished(&directory, foreign_before)?;
             let stage = directory.join("tmp");
             let entries = match layout::files(&*self.fs, &stage) {
@@ -573,34 +581,37 @@ impl ExternalChanges for Maildir {
     }
 
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
-        lists::write_subscriptions(&*self.fs, &self.root, ".", names)
+        let stored: Vec<_> = names.iter().map(|name| self.escape.stored(name)).collect();
+        lists::write_subscriptions(&*self.fs, &self.root, ".", &stored)
     }
 }
 
 impl LegacySource for Maildir {
     fn legacy_lists(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
-        let directory = layout::legacy_path(&*self.fs, &self.root, mailbox)?;
+        let directory = layout::legacy_path(&*self.fs, self.tree(), mailbox)?;
         let name = directory.join(lists::UIDLIST).display().to_string();
         Ok(lists::read_uidlist(&*self.fs, &directory, &name)?.into())
     }
 
     fn legacy_metadata(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
-        let directory = layout::legacy_path(&*self.fs, &self.root, mailbox)?;
+        let directory = layout::legacy_path(&*self.fs, self.tree(), mailbox)?;
         let below = directory.strip_prefix(&self.root).unwrap_or(&directory).display().to_string();
         dovecot::lists::of_maildir(&*self.fs, &self.root, below, mailbox)
     }
 
     fn legacy_status(&self, mailbox: &MailboxName) -> Result<Option<LegacyStatus>> {
-        dovecot::lists::status(&*self.fs, &layout::legacy_path(&*self.fs, &self.root, mailbox)?)
+        dovecot::lists::status(&*self.fs, &layout::legacy_path(&*self.fs, self.tree(), mailbox)?)
     }
 
     fn legacy_subscriptions(&self) -> Result<Vec<MailboxName>> {
-        let exists = |name: &MailboxName| matches!(self.fs.exists(&layout::path(&self.root, name)), Ok(true));
-        lists::read_subscriptions(&*self.fs, &self.root, '.', &exists)
+        let exists =
+            |name: &MailboxName| matches!(self.fs.exists(&layout::path(self.tree(), name)), Ok(true));
+        let stored = lists::read_subscriptions(&*self.fs, &self.root, '.', &exists)?;
+        Ok(stored.into_iter().map(|name| self.escape.shown(name)).collect())
     }
 
     fn legacy_acl(&self, mailbox: &MailboxName) -> Result<LegacyAcl> {
-        LegacyAcl::of_directory(&*self.fs, &layout::legacy_path(&*self.fs, &self.root, mailbox)?)
+        LegacyAcl::of_directory(&*self.fs, &layout::legacy_path(&*self.fs, self.tree(), mailbox)?)
     }
 }
 

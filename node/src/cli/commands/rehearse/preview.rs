@@ -15,6 +15,7 @@ use store::paths::Home;
 
 use super::compare::{AccountView, Folder, QuotaLimits};
 use crate::accounts::homes::foreign_store::ForeignStore;
+use crate::accounts::homes::owners;
 use crate::accounts::homes::spelled_paths::respelled;
 use crate::accounts::homes::{AccountLocation, Homes};
 use crate::accounts::quota::Quotas;
@@ -93,9 +94,9 @@ impl Preview {
         if let Some(entry) = login.filter(has_unenforced_restriction) {
             view.faults.push(format!("logins would be refused: {}", entry.refusal.unwrap_or_default()));
         }
-        view.faults.extend(self.permission_fault(&place.home));
+        view.faults.extend(self.permission_fault(&record, &place.home));
 
-        let stored_quota = self.add_store(&mut view, &place, record.user.as_str())?;
+        let stored_quota = self.add_store(&mut view, &place, &record)?;
         self.add_configured_folders(&mut view);
         self.add_quota(&mut view, &record, stored_quota);
         self.add_script(&mut view, &place, record.user.as_str())?;
@@ -107,8 +108,9 @@ impl Preview {
         &self,
         view: &mut AccountView,
         place: &AccountLocation,
-        user: &str,
+        record: &UserRecord,
     ) -> Result<Option<MaildirQuota>> {
+        let user = record.user.as_str();
         let location = self.config.mail.location.as_ref();
         let at = match place.foreign_store(&*self.fs, location, user)? {
             Some(ForeignStore::InPlace(at)) => at,
@@ -116,11 +118,16 @@ impl Preview {
             None => return Ok(None),
         };
         if at.root != place.home {
-            view.faults.extend(self.permission_fault(&at.root));
+            view.faults.extend(self.permission_fault(record, &at.root));
         }
 
         let fs = place.side_files(&*self.fs, location, user, &at)?.view(Arc::clone(&self.fs));
-        let store = dovecot::read(&fs, &at)?;
+        let mut store = dovecot::read(&fs, &at)?;
+        if at.layout == dovecot::Layout::MaildirPlusPlus {
+            let escape = crate::server::storage_options::name_escape(&self.config);
+            let folders = store.mailboxes.iter_mut().map(|mailbox| &mut mailbox.name);
+            folders.chain(&mut store.subscriptions).for_each(|name| *name = escape.shown(name.clone()));
+        }
         self.add_folders(view, &store.mailboxes);
         view.subscriptions
             .extend(store.subscriptions.iter().map(|name| self.names.visible_name(name.as_str())));
@@ -153,7 +160,12 @@ impl Preview {
         for mailbox in mailboxes {
             let folder =
                 Folder { uid_validity: mailbox.uid_validity, messages: mailbox.messages.len() as u64 };
-            view.folders.insert(self.names.visible_name(mailbox.name.as_str()), folder);
+            let name = self.names.visible_name(mailbox.name.as_str());
+            if mailbox.access.restricts_owner() {
+                view.faults
+                    .push(format!("dovecot-acl restricts the owner of {name:?}, who would get all rights"));
+            }
+            view.folders.insert(name, folder);
         }
     }
 
@@ -161,7 +173,7 @@ impl Preview {
         view.folders.entry("INBOX".to_owned()).or_default();
         for mailbox in self.config.mail.mailbox.iter().filter(|mailbox| mailbox.create) {
             let name = self.names.visible_name(&mailbox.name);
-            if mailbox.subscribe && !view.folders.contains_key(&name) {
+            if mailbox.subscribe && (name == "INBOX" || !view.folders.contains_key(&name)) {
                 view.subscriptions.insert(name.clone());
             }
             view.folders.entry(name).or_default();
@@ -193,14 +205,21 @@ impl Preview {
         Ok(())
     }
 
-    /// Says so if the node's user could not write in a directory.
+    /// Says so if the node could not write in a directory for this user.
     #[expect(clippy::disallowed_methods, reason = "`Fs` does not expose file owners")]
-    fn permission_fault(&self, directory: &Path) -> Option<String> {
-        let setting = self.config.node.run_as.as_deref()?;
+    fn permission_fault(&self, record: &UserRecord, directory: &Path) -> Option<String> {
+        let run_as = privileges::look_up(self.config.node.run_as.as_deref()?).ok()?.uid();
+        let own = owners::first_valid_uid(&self.config)
+            .map(|first| owners::identity_in(&record.extra, first, run_as));
+        let uid = match own.transpose() {
+            Ok(own) => own.flatten().map_or(run_as, |identity| identity.uid),
+            Err(why) => return Some(format!("the account would not open: {why:#}")),
+        };
+
         let found = std::fs::metadata(directory).ok()?;
         let is_shared = found.mode() & 0o022 != 0;
-        (!is_shared && !privileges::look_up(setting).ok()?.has_uid(found.uid())).then(|| {
-            format!("{} belongs to uid {}, so {setting} could not serve it", directory.display(), found.uid())
+        (!is_shared && found.uid() != uid).then(|| {
+            format!("{} belongs to uid {}, so uid {uid} could not serve it", directory.display(), found.uid())
         })
     }
 }

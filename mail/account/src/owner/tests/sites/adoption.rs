@@ -76,3 +76,84 @@ fn dovecot_replicas_adopted_at_both_sites_merge_into_one_account() {
         assert_eq!((both.flags("INBOX", 3), both.flags("INBOX", 7)), (vec!["\\Seen"], vec!["\\Flagged"]));
     }
 }
+
+/// The ways in which two sites can first hear of each other.
+const EXCHANGES: [fn(&mut SimSite, &mut SimSite); 5] = [
+    |early, late| _ = send(early, late, usize::MAX),
+    |early, late| _ = send(late, early, usize::MAX),
+    |early, late| send_state(early, late),
+    |early, late| send_state(late, early),
+    |early, late| while send(late, early, 1) + send(early, late, 1) > 0 {},
+];
+
+/// Site a adopts a store and changes it. Site b adopts the same store a minute later.
+fn after_late_adoption(change: fn(&mut SimSite), check: fn(&Picture)) {
+    for (number, exchange) in EXCHANGES.into_iter().enumerate() {
+        println!("exchange {number}");
+        let mut pair = Pair::new(Volume::Shared);
+        pair.link(false);
+        for site in [&pair.a, &pair.b] {
+            dovecot_store(&site.world);
+            put(&site.world, "dovecot-uidlist", LISTED);
+        }
+
+        change(&mut pair.a);
+        pair.b.world.later(60);
+        pair.b.owner();
+        pair.a.world.later(60);
+
+        pair.link(true);
+        exchange(&mut pair.a, &mut pair.b);
+        check(&pair.agree());
+        pair.a.owner = None;
+        pair.b.owner = None;
+        check(&pair.agree());
+    }
+}
+
+const LISTED: &str =
+    "3 V1234567890 N20\n3 :1600000001.M1P1.h,S=29\n7 :1600000002.M1P1.h\n9 :1600000009.M1P1.h\n";
+
+#[test]
+fn a_late_adoption_does_not_undo_an_expunge() {
+    after_late_adoption(super::duplicates::remove_all, |both| {
+        assert_eq!(both.texts("INBOX"), []);
+        assert_eq!(both.texts("Sent"), [(1, "first")]);
+    });
+}
+
+#[test]
+fn a_late_adoption_does_not_undo_a_move_or_a_cleared_flag() {
+    let change = |site: &mut SimSite| {
+        let inbox = id_of(site.owner(), "INBOX");
+        site.run(Change::Move { from: inbox.into(), uids: uids(&[3]), to: name("Sent") });
+        edit_flag(site, "INBOX", 7, FlagEdit::Remove, "\\Flagged");
+    };
+    after_late_adoption(change, |both| {
+        assert_eq!(both.texts("INBOX"), [(7, "second"), (9, "unlisted")]);
+        assert_eq!(both.texts("Sent").len(), 2);
+        assert_eq!(both.flags("INBOX", 7), ["work"]);
+    });
+}
+
+#[test]
+fn a_late_adoption_does_not_undo_a_deletion_or_an_unsubscription() {
+    let change = |site: &mut SimSite| {
+        site.run(Change::Delete { name: name("Sent") });
+        site.run(Change::Subscribe { name: name("Gone"), on: false });
+    };
+    after_late_adoption(change, |both| {
+        assert_eq!(both.mailboxes.keys().collect::<Vec<_>>(), ["INBOX"]);
+        assert_eq!(both.subscriptions, ["INBOX"]);
+        assert_eq!(both.texts("INBOX").len(), 3);
+    });
+}
+
+#[test]
+fn a_late_adoption_does_not_undo_a_rename() {
+    let change = |site: &mut SimSite| _ = site.run(Change::Rename { from: name("Sent"), to: name("Out") });
+    after_late_adoption(change, |both| {
+        assert_eq!(both.mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "Out"]);
+        assert_eq!(both.texts("Out"), [(1, "first")]);
+    });
+}

@@ -104,16 +104,22 @@ impl MailLocation {
     }
 
     fn name_below_root(&self, path: &str, scope: Scope) -> Result<String, String> {
-        let (parent, name) = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
-        let is_inside = UserPath::parse(parent, scope).as_ref() == Ok(&self.root);
         let is_plain = self.layout.is_none_or(|layout| layout == MailLayout::MaildirPlusPlus);
-        if is_inside && is_plain && !name.contains('%') && !name.trim_start_matches('.').is_empty() {
+        let is_usable =
+            |name: &&str| is_plain && !name.contains('%') && !name.trim_start_matches('.').is_empty();
+        if let Some(name) = self.child_of_root(path, scope).filter(is_usable) {
             return Ok(name.to_owned());
         }
         Err(format!(
             "INBOX={path} must be directly inside a Maildir++; move it there, or migrate the accounts over IMAP \
              with `roost dsync`"
         ))
+    }
+
+    /// The last level of a path that is directly inside the root.
+    fn child_of_root<'a>(&self, path: &'a str, scope: Scope) -> Option<&'a str> {
+        let (parent, name) = path.trim_end_matches('/').rsplit_once('/')?;
+        (UserPath::parse(parent, scope).as_ref() == Ok(&self.root)).then_some(name)
     }
 
     fn apply_option(&mut self, option: &str, scope: Scope) -> Result<(), String> {
@@ -134,6 +140,13 @@ impl MailLocation {
             ("DIRNAME", "dbox-Mails") | ("MAILBOXDIR", "mailboxes") if !is_maildir => {}
             ("INDEX" | "CONTROL" | "INBOX", path)
                 if UserPath::parse(path, scope).as_ref() == Ok(&self.root) => {}
+            // Adoption takes a directory of this name for INBOX anyway.
+            ("INBOX", path)
+                if is_maildir
+                    && self.layout == Some(MailLayout::Fs)
+                    && self
+                        .child_of_root(path, scope)
+                        .is_some_and(|name| name.eq_ignore_ascii_case("INBOX")) => {}
             ("INBOX", path) if is_maildir => {
                 self.inbox_directory = Some(self.name_below_root(path, scope)?);
                 self.layout.get_or_insert(MailLayout::MaildirPlusPlus);

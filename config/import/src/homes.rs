@@ -70,8 +70,14 @@ impl Importer {
         let is_personal = |(home, user): &(&String, Option<&String>)| {
             account_dir(home).is_some() || user.is_some_and(|user| home.contains(local_part(user)))
         };
-        // Roost keeps each account's journal in its home, so users cannot share one.
-        let is_shared = store.is_some() && !homes.is_empty() && !homes.iter().any(is_personal);
+        let has_mail =
+            |store: &String| fixed_part(store, None).metadata().is_ok_and(|found| found.uid() != 0);
+        let is_unused = |(home, user): &(&String, Option<&String>)| {
+            store.as_ref().is_some_and(has_mail) && !fixed_part(home, *user).exists()
+        };
+        // Roost keeps each account's journal in its home, so users cannot share one or do without one.
+        let is_usable = |home: &(&String, Option<&String>)| is_personal(home) && !is_unused(home);
+        let is_shared = store.is_some() && !homes.is_empty() && !homes.iter().any(is_usable);
         let default = if is_shared { store.as_ref() } else { global.get("home").or(store.as_ref()) };
 
         let stores = parsed.as_ref().or(own.as_ref());

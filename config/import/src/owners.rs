@@ -11,8 +11,9 @@ use crate::Importer;
 use crate::homes::{Row, is_on_nfs};
 use crate::output::Put as _;
 
-/// The user that Roost's package creates, and Dovecot's own.
-const NODE_USERS: [&str; 2] = ["roost", "dovecot"];
+/// The user that Roost's package creates.
+const ROOST_USER: &str = "roost";
+const DOVECOT_USER: &str = "dovecot";
 const STATE_DIR: &str = "/var/lib/roost";
 
 fn find_user(name: &str) -> Option<User> {
@@ -30,7 +31,16 @@ impl Importer {
         let is_system = |entry: &mut Table| {
             entry.text_at("driver") == Some("passwd") && entry.at("override_fields.uid").is_none()
         };
-        user_names(rows).len() > 1 || self.userdbs().any(is_system)
+        // A hosting panel gives each customer a uid, even if it has only one customer so far.
+        let is_customer = |row: &Row| {
+            let user = row.get("uid").and_then(|uid| find_user(uid));
+            user.is_some_and(|user| {
+                user.name != "vmail" && row.get("home").is_some_and(|home| user.dir == Path::new(home))
+            })
+        };
+        let is_panel =
+            self.userdbs().any(|entry| entry.contains_key("path_pattern")) && rows.iter().any(is_customer);
+        user_names(rows).len() > 1 || is_panel || self.userdbs().any(is_system)
     }
 
     /// Sets `mail.owner`, and returns a mail root that no user can change. `homes` is the directory above the homes.
@@ -39,8 +49,11 @@ impl Importer {
         let first = self.conf.take("first_valid_uid").and_then(|uid| uid.parse::<u32>().ok());
         self.out.put_some("mail.first_valid_uid", first);
 
-        let node_user = NODE_USERS.into_iter().find(|name| find_user(name).is_some());
-        self.out.put("node.run_as", node_user.unwrap_or(NODE_USERS[0]));
+        // A passwd-file is often readable only for Dovecot's user.
+        let has_files = self.userdbs().any(|entry| entry.text_at("driver") == Some("passwd-file"));
+        let candidates = if has_files { [DOVECOT_USER, ROOST_USER] } else { [ROOST_USER, DOVECOT_USER] };
+        let node_user = candidates.into_iter().find(|name| find_user(name).is_some());
+        self.out.put("node.run_as", node_user.unwrap_or(ROOST_USER));
 
         let groups = self.conf.take_list("mail_access_groups").join(" ");
         let groups = Some(&groups).filter(|groups| !groups.is_empty());
@@ -59,6 +72,10 @@ impl Importer {
             "userdb: a separate uid for each user",
             "mail.owner keeps them, and mail.root holds only Roost's own files; see SECURITY.md for the cost",
         );
+        self.note(
+            "dovecot-lda",
+            "if the MTA runs it as each recipient, as with Postfix's mailbox_command, deliver by LMTP instead",
+        );
         match homes.filter(|homes| is_on_nfs(homes)) {
             Some(homes) => homes.join("roost.site"),
             None => Path::new(self.out.text_at("node.state_dir").unwrap_or(STATE_DIR)).with_extension("site"),
@@ -75,7 +92,8 @@ impl Importer {
             .cloned()
             .or(of_root.as_ref().map(|root| root.uid().to_string()));
         let Some(uid) = uid else {
-            self.note("mail_uid", "the owner of the mail is not known; set node.run_as");
+            self.note("mail_uid", "the owner of the mail is not known; check node.run_as");
+            self.out.put("node.run_as", ROOST_USER);
             return None;
         };
 

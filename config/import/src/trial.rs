@@ -36,9 +36,13 @@ impl Trial {
 
     /// Returns each fault once, with the first user who has it.
     async fn try_users(&self) -> Vec<Finding> {
-        let users = self.auth.users_in(UserRange::after("", USERS_MAX)).await.unwrap_or_default();
+        let listed = self.auth.users_in(UserRange::after("", USERS_MAX)).await;
+        let cause = listed.as_ref().err().map(|why| format!(" ({why})")).unwrap_or_default();
+        let users = listed.unwrap_or_default();
         if users.is_empty() {
-            let text = "no user was tried, because none can be listed; name some to `roost rehearse`";
+            let text = format!(
+                "no user was tried, because none can be listed{cause}; name some to `roost rehearse`"
+            );
             return vec![Finding::new(Impact::Note, "userdb", text)];
         }
 

@@ -83,8 +83,9 @@ impl Switch<'_> {
     }
 
     fn write_dovecot_files(&self) -> anyhow::Result<()> {
-        let uid =
-            |account| if self.options.own_uids { (FIRST_UID + account).to_string() } else { String::new() };
+        let uid = |account: usize| {
+            if self.options.own_uids { (FIRST_UID + account).to_string() } else { String::new() }
+        };
         let line =
             |account| format!("{}:{{PLAIN}}{}:{2}:{2}::::\n", user(account), password(account), uid(account));
         fs::write(self.dir.join(USERS), (0..ACCOUNTS).map(line).collect::<String>())?;

@@ -69,9 +69,12 @@ impl UserSource for SystemUsers {
 
         let text = DiskFs::new().read("/etc/passwd".as_ref(), PASSWD_BYTES_MAX).map_err(unavailable)?;
         let listed = |line: &str| {
-            let [name, _, uid, _, _, _, shell] = line.split(':').collect::<Vec<_>>()[..] else { return None };
+            let [name, _, uid, _, _, home, shell] = line.split(':').collect::<Vec<_>>()[..] else {
+                return None;
+            };
             let can_log_in = !shell.ends_with("/nologin") && !shell.ends_with("/false");
-            (can_log_in && uid.parse::<u32>().ok()? >= self.first_valid_uid)
+            let has_home = DiskFs::new().exists(home.as_ref()).unwrap_or(true);
+            (can_log_in && has_home && uid.parse::<u32>().ok()? >= self.first_valid_uid)
                 .then(|| UserFields::from([("user".to_owned(), name.to_owned())]))
         };
         Ok(String::from_utf8_lossy(&text).lines().filter_map(listed).collect())

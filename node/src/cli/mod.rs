@@ -270,9 +270,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
             client::run(&Command::Check, &cli.globals, words),
             cli.globals.json,
         )),
-        command @ Command::Deliver(_) => client::run(&command, &cli.globals, words)
-            .map(commands::deliver::exit_for_mta)
-            .map_err(AdminError::try_again),
+        Command::Deliver(args) => commands::deliver::send(args, &cli.globals, words),
         command @ (Command::Config(commands::config::ConfigCommand::Reload)
         | Command::Auth(_)
         | Command::Dict(_)

@@ -68,6 +68,10 @@ async fn decide<'a>(node: &'a Arc<NodeContext>, recipient: &str, size: u64) -> R
         Err(RecipientRefused::Unavailable(why)) => return Err(why),
     };
 
+    if !actions.limits_deliveries {
+        return Ok(&actions.policy_success);
+    }
+
     // The size is 0 if the client has not announced it.
     let more = QuotaAmount { bytes: size.max(1), messages: 1 };
     let fits = |quota: &Quota, used| quota.check(Some(&MailboxName::inbox()), used, more, true).is_ok();

@@ -20,7 +20,7 @@ use store::volume_io::SUSPENDED;
 
 use super::old_notes::OldNotes;
 use super::owners::{FileOwners, Owner};
-use super::resolve::Resolver;
+use super::resolve::{KEPT_HOMES, Resolver};
 use super::{AccountLocation, Homes};
 use crate::accounts::error::AccountError;
 use crate::accounts::share_index::ShareIndex;
@@ -222,7 +222,7 @@ impl AccountDirectory {
 
     /// Notes the uid in an entry of the user database. Blocking.
     pub(super) fn learn_owner(&self, entry: &PassdbEntry) -> Result<(), Unavailable> {
-        if !self.owners.is_per_user() {
+        if !self.owners.is_per_user() || self.stays_with_node(entry) {
             return Ok(());
         }
 
@@ -232,6 +232,21 @@ impl AccountDirectory {
         let learned = self.owners.learn(account_id(&entry.account), home, &entry.extra);
         learned
             .map_err(|why| Unavailable(format!("the database entry of {} is unusable: {why:#}", entry.user)))
+    }
+
+    /// Whether the node created the account below the mail root before its user had a home and a uid. Blocking.
+    fn stays_with_node(&self, entry: &PassdbEntry) -> bool {
+        let known = self.catalog.read().entry(&entry.account);
+        let Some(placement) = known.stored() else { return false };
+        let is_nodes_choice = placement.is_default_home || placement.home.starts_with(KEPT_HOMES);
+        if !is_nodes_choice || entry.home.is_none() {
+            return false;
+        }
+
+        let account = known.record.id();
+        let has_no_uid = self.owners.of_account(account).is_ok_and(|owner| owner.is_none());
+        has_no_uid
+            && self.journal_in(&self.absolute(&placement.home)).is_ok_and(|found| found == Some(account))
     }
 
     pub fn default_home(&self, key: &UserName) -> Option<PathBuf> {

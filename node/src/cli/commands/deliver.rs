@@ -2,17 +2,20 @@
 //!
 //! It takes the same path as LMTP: Sieve, quota, the delivery log, and forwarding to the account's owner.
 
+use std::ffi::OsString;
 use std::sync::Arc;
 
 use account::api::{Append, NewMessage};
 use clap::Args;
 use message::header;
 use model::{DeliveryKey, MailboxName};
+use nix::unistd::{User, geteuid};
 use session::{Envelope, RecipientRefused};
 
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
+use crate::cli::{Command, Globals, client};
 use crate::deliverer::Deliverer;
 
 /// How much of the message is searched for header fields.
@@ -22,9 +25,9 @@ const FIELD_BYTES_MAX: usize = 255;
 /// Deliver a message from standard input through Sieve, as dovecot-lda does
 #[derive(Debug, Args)]
 pub(crate) struct DeliverArgs {
-    /// Destination user
+    /// Destination user [default: the caller, unless that is root]
     #[arg(short = 'd', value_name = "USER", allow_hyphen_values = true)]
-    user: String,
+    user: Option<String>,
     /// Envelope sender [default: from the message's "From " line or Return-Path]
     #[arg(short = 'f', value_name = "SENDER", allow_hyphen_values = true)]
     sender: Option<String>,
@@ -45,8 +48,37 @@ pub(crate) struct DeliverArgs {
     _exit_on_rejection: bool,
 }
 
+/// Hands the message to the node.
+pub(crate) fn send(
+    args: DeliverArgs,
+    globals: &Globals,
+    mut words: Vec<OsString>,
+) -> Result<Exit, AdminError> {
+    if args.user.is_none() {
+        words.extend(["-d".into(), caller().ok_or_else(no_destination)?.into()]);
+    }
+
+    let sent = client::run(&Command::Deliver(args), globals, words);
+    sent.map(exit_for_mta).map_err(|error| match error.kind {
+        ErrorKind::NotPermitted => {
+            AdminError::try_again(format!("{error}; an MTA that delivers as each recipient must use LMTP"))
+        }
+        _ => AdminError::try_again(error),
+    })
+}
+
+/// The user that an MTA runs this command for.
+fn caller() -> Option<String> {
+    let uid = Some(geteuid()).filter(|uid| !uid.is_root())?;
+    std::env::var("USER").ok().or_else(|| Some(User::from_uid(uid).ok()??.name))
+}
+
+fn no_destination() -> AdminError {
+    AdminError::usage("name the user with -d")
+}
+
 /// An MTA bounces a message for every exit code except 75, so a fault of this host must become that code.
-pub(crate) fn exit_for_mta(exit: Exit) -> Exit {
+fn exit_for_mta(exit: Exit) -> Exit {
     if matches!(exit, Exit::Ok | Exit::Error(ErrorKind::NoUser | ErrorKind::NotPermitted)) {
         exit
     } else {
@@ -56,8 +88,9 @@ pub(crate) fn exit_for_mta(exit: Exit) -> Exit {
 
 pub(crate) async fn run(context: &Context, args: &DeliverArgs) -> Result<Exit, AdminError> {
     let services = Arc::clone(&context.running.services);
-    let record = services.find_recipient(&args.user, "lda").await.map_err(|refused| match refused {
-        RecipientRefused::UnknownUser | RecipientRefused::BadAddress => AdminError::no_user(&args.user),
+    let user = args.user.as_ref().ok_or_else(no_destination)?;
+    let record = services.find_recipient(user, "lda").await.map_err(|refused| match refused {
+        RecipientRefused::UnknownUser | RecipientRefused::BadAddress => AdminError::no_user(user),
         RecipientRefused::Unavailable(why) => AdminError::try_again(why),
     })?;
 
@@ -74,9 +107,7 @@ pub(crate) async fn run(context: &Context, args: &DeliverArgs) -> Result<Exit, A
     let envelope = Envelope {
         // MTAs pass the null sender under this name.
         sender: address(&sender.filter(|sender| sender != "MAILER-DAEMON").unwrap_or_default()),
-        recipient: address(
-            args.recipient.as_ref().filter(|recipient| !recipient.is_empty()).unwrap_or(&args.user),
-        ),
+        recipient: address(args.recipient.as_ref().filter(|recipient| !recipient.is_empty()).unwrap_or(user)),
         message_id: field(b"Message-ID").unwrap_or_default().into(),
     };
 

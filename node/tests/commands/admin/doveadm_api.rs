@@ -73,7 +73,7 @@ fn a_panel_manages_mailboxes_and_rights() {
 
     assert_eq!(call("mailboxDelete", json!({ "mailbox": "Work", "requireEmpty": true }))["exitCode"], 65);
     assert_eq!(call("mailboxDelete", json!({ "mailbox": "Work", "unsafe": true }))["type"], "invalidRequest");
-    assert_eq!(call("dictIter", json!({}))["type"], "unknownMethod");
+    assert_eq!(call("fsIter", json!({}))["type"], "unknownMethod");
     call("mailboxDelete", json!({ "mailbox": "Work" }));
     assert_eq!(call("mailboxList", json!({})), json!([{ "mailbox": "INBOX" }]));
 }

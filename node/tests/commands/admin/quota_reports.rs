@@ -18,6 +18,16 @@ pub(crate) fn policy(client: &mut SocketClient, state: &str, recipient: &str, si
 }
 
 #[test]
+fn the_policy_service_accepts_mail_if_the_quota_does_not_limit_deliveries() {
+    let mut node = Node::start();
+    let quota = "[quota]\nstorage = \"1K\"\nlimits_deliveries = false";
+    node.restart_with("[listen]\n", &format!("{quota}\n[listen]\nquota_policy = \"unix:run/policy\"\n"));
+
+    let mut client = node.connect("policy");
+    assert_eq!(policy(&mut client, "RCPT", ADA, 2000), "DUNNO");
+}
+
+#[test]
 fn every_node_answers_the_policy_service_and_can_deliver_past_the_quota() {
     let (mut nodes, user) = (Nodes::prepare(3, 3, 1), user(0));
     for id in 1..=3 {

@@ -71,10 +71,16 @@ impl Machine {
             for user in ada grace; do useradd -m -K HOME_MODE=0700 -s /bin/sh $user; echo $user:secret | chpasswd; done"#
         ));
         if is_2_4 {
+            // The packages write this list when they are configured.
+            self.run(&format!(
+                "mount -t tmpfs -o mode=755 tmpfs {usr}/share/dovecot/protocols.d
+                printf 'protocols {{\\n imap = yes\\n lmtp = yes\\n}}\\n' > {usr}/share/dovecot/protocols.d/all.protocol
+                mount --bind {usr}/share/dovecot/protocols.d /usr/share/dovecot/protocols.d"
+            ));
             self.run(&format!("cd /etc/dovecot; rm -r conf.d; cp -r {usr}/share/dovecot/conf.d {usr}/share/dovecot/dovecot.conf ."));
         }
         self.run(POSTFIX);
-        self.run("$OLD dovecot > /var/log/dovecot 2>&1");
+        self.run("$OLD dovecot -o log_path=/var/log/dovecot > /var/log/dovecot 2>&1");
     }
 
     fn imap(&self, user: &str, mailbox: &str, command: &str) -> CliOutput {
@@ -154,6 +160,8 @@ fn switch(is_2_4: bool) -> Option<Machine> {
         );
     }
     assert!(machine.run("roost verify -A").contains("grace"));
+    let as_recipient = "echo | setpriv --reuid ada --regid ada --clear-groups roost deliver";
+    assert!(machine.try_run(as_recipient).fails(75).contains("must use LMTP"));
     machine.try_run("roost auth test root secret").fails(77);
     Some(machine)
 }

@@ -18,7 +18,7 @@ const CALLS: &str = "quota recalc -u ADA; quota get -u ADA; -f flow quota get -A
     mailbox unsubscribe -u ADA A.B; mailbox delete -u ADA A.B; sieve list -u ADA; sieve get -u ADA main; \
     sieve get -u ADA missing; purge -A; force-resync -u ADA *; pw -s SHA256 -p -x; pw -t {PLAIN}x -p x; \
     pw -t {PLAIN}x -p y; user *; user -f home ADA; user -f home unknown; log reopen; auth cache flush; \
-    mailbox path -u ADA INBOX; mailbox path -u ADA Junk; dict set file:DICT shared/a/b -1; dict get file:DICT shared/a/b; \
+    mailbox path -u ADA INBOX; mailbox path -u ADA Junk; dict set file:DICT shared/a/b one; dict get file:DICT shared/a/b; \
     dict iter file:DICT shared/a/; dict unset file:DICT shared/a/b; dict get file:DICT shared/a/b; \
     index -u ADA INBOX; expunge -u ADA mailbox Junk sentbefore 30d; -f flow fetch -u ADA size.virtual mailbox INBOX; \
     mailbox create -s -u ADA C C.D; move -u ADA C.D mailbox INBOX header subject one; mailbox delete -e -u ADA C.D; \

@@ -29,6 +29,13 @@ fn an_inbox_with_a_directory_of_its_own_is_served_there() {
 }
 
 #[test]
+fn an_inbox_among_plain_directories_is_adopted() {
+    let files = files("maildir:~/Mail:INBOX=~/Mail/Inbox:LAYOUT=fs", "");
+    let Some(site) = Installation::switched(&files, None, &[]) else { return };
+    assert!(!site.node.inbox_subjects(ADA).is_empty());
+}
+
+#[test]
 fn an_mdbox_named_maildir_is_adopted_and_converted() {
     let Some(mut site) = Installation::switched(&files("mdbox:~/Maildir", ""), None, &[]) else { return };
     let before = site.node.inbox_subjects(ADA);

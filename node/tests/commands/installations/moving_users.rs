@@ -66,7 +66,7 @@ fn a_user_moves_behind_dovecots_proxy_goes_back_and_moves_again() {
     assert_eq!(node.inbox_subjects(ADA), ["letter 2"]);
 
     // She goes back to an export.
-    let export = old.path("mail/ada/export");
+    let export = old.path("mail/export");
     node.roost(&["release", ADA, "--to", "mdbox", export.to_str().unwrap()]).ok();
     let location = format!("mail_location=mdbox:{}", export.display());
     std::fs::write(old.path("letter"), letter(4)).unwrap();

@@ -79,7 +79,8 @@ fn import(old: &Dovecot, slot: usize, peers: [SocketAddr; 2], pki: &Path) -> Nod
 
     let (own, comments) = imported.split_once("complete these:").unwrap();
     let own = own.replace("[listen]\n", &format!("[listen]\npeer = \"{}\"\n", peers[slot]));
-    let completed = comments
+    let (draft, _) = comments.split_once("\n\n").unwrap();
+    let completed = draft
         .replace("\n#", "\n")
         .replace("pki/node", &format!("pki/{site}-1"))
         .replace("pki/", &format!("{}/", pki.display()))

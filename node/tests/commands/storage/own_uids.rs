@@ -21,15 +21,15 @@ fn users() -> String {
     line(ADA, 61_001, "ada") + &line(GRACE, 61_002, "grace")
 }
 
-fn give_own_uids(node: &mut Node, keys: &str) {
+fn create_homes(node: &Node) {
     shell(node, "mkdir home && install -d -m 700 -o 61001 home/ada && install -d -m 700 -o 61002 home/grace");
     node.write("users", &users());
-    configure(node, &format!("{OWNER}\n{keys}"));
 }
 
 fn start(keys: &str) -> Option<Node> {
     let mut node = has_root().then(Node::start)?;
-    give_own_uids(&mut node, keys);
+    create_homes(&node);
+    configure(&mut node, &format!("{OWNER}\n{keys}"));
     Some(node)
 }
 
@@ -75,9 +75,15 @@ fn encryption_and_a_second_site_work() {
         return;
     }
     let Pair { mut a, mut b, _pki } = pair([("", ""); 2]);
+    // The sites start afresh, because they may have opened the accounts below the mail root already.
+    a.stop();
+    b.stop();
     for site in [&mut a, &mut b] {
+        shell(site, "rm -rf state mail/.roost mail/example.org");
         let keys = encryption_keys(&site.path("site"), P256);
-        give_own_uids(site, &keys);
+        create_homes(site);
+        site.edit_config("[mail]\n", &format!("[mail]\n{OWNER}\n{keys}\n"));
+        site.start_again();
     }
 
     fill(&imap(&a));
@@ -104,6 +110,20 @@ fn objects_work() {
     node.start_again();
     assert_eq!(view(&imap(&node)), before);
     assert_owned_by_ada(&node);
+}
+
+#[test]
+fn an_account_from_before_the_setting_stays_below_the_mail_root() {
+    let Some(mut node) = has_root().then(Node::start) else { return };
+    assert_eq!(deliver(&node, ADA, "before"), 250);
+
+    node.stop();
+    create_homes(&node);
+    node.edit_config("[mail]\n", &format!("[mail]\n{OWNER}\n"));
+    node.start_again();
+    assert_eq!(deliver(&node, ADA, "after"), 250);
+    assert_eq!(node.inbox_subjects(ADA), ["before", "after"]);
+    assert_eq!(shell(&node, "ls -A home/ada"), "");
 }
 
 #[test]

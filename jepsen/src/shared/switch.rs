@@ -28,7 +28,7 @@ const FIRST_UID: usize = 61_000;
 const PEER: u16 = 7001;
 /// The number of deliveries before the switch, and again after it.
 const DELIVERIES: usize = 100;
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Args, Clone, Debug)]
 pub struct SwitchArgs {
@@ -149,9 +149,9 @@ impl Switch<'_> {
     ) -> anyhow::Result<Vec<GuestProcess>> {
         wait_for_work(ledger).context("with Dovecot")?;
         for (number, dovecot) in BACKENDS.into_iter().zip(dovecots) {
-            // A session can outlive the master process.
+            // A session can outlive the master process. Nothing reaps it in a guest.
             let stop = format!(
-                "kill {}; while pgrep -x 'dovecot|imap|lmtp|imap-login'; do sleep 1; done",
+                "kill {}; while pgrep -r D,R,S -x 'dovecot|imap|lmtp|imap-login'; do sleep 1; done",
                 dovecot.pid()
             );
             self.guest(number)?.shell(&stop, TIMEOUT)?;

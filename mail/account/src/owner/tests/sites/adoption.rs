@@ -94,6 +94,7 @@ fn after_late_adoption(change: fn(&mut SimSite), check: fn(&Picture)) {
         pair.link(false);
         for site in [&pair.a, &pair.b] {
             dovecot_store(&site.world);
+            site.world.fs.unlink("/mail/ada/Maildir/dovecot-uidlist".as_ref()).unwrap();
             put(&site.world, "dovecot-uidlist", LISTED);
         }
 

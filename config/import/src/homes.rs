@@ -29,12 +29,7 @@ pub(crate) fn is_on_nfs(directory: &Path) -> bool {
 impl Importer {
     /// Returns the location of the users' mail, if one is known.
     pub(crate) fn homes(&mut self, location: Option<String>) -> Option<MailLocation> {
-        let mut global: Row = ["home", "uid", "gid"]
-            .into_iter()
-            .filter_map(|name| {
-                Some((name.to_owned(), without_user_field(&self.conf.take(&format!("mail_{name}"))?)?))
-            })
-            .collect();
+        let mut global = self.global_fields();
         global.extend(location.clone().map(|text| ("mail".to_owned(), text)));
 
         let mut rows: Vec<Row> = self.userdbs().flat_map(|entry| known_rows(entry)).collect();
@@ -67,17 +62,10 @@ impl Importer {
             .chain([&global])
             .filter_map(|row| Some((row.get("home")?, row.get("user"))))
             .collect();
-        let is_personal = |(home, user): &(&String, Option<&String>)| {
-            account_dir(home).is_some() || user.is_some_and(|user| home.contains(local_part(user)))
-        };
-        let has_mail =
-            |store: &String| fixed_part(store, None).metadata().is_ok_and(|found| found.uid() != 0);
-        let is_unused = |(home, user): &(&String, Option<&String>)| {
-            store.as_ref().is_some_and(has_mail) && !fixed_part(home, *user).exists()
-        };
         // Roost keeps each account's journal in its home, so users cannot share one or do without one.
-        let is_usable = |home: &(&String, Option<&String>)| is_personal(home) && !is_unused(home);
-        let is_shared = store.is_some() && !homes.is_empty() && !homes.iter().any(is_usable);
+        let is_shared = store.as_ref().is_some_and(|store| {
+            !homes.is_empty() && !homes.iter().any(|(home, user)| is_own_home(home, *user, store))
+        });
         let default = if is_shared { store.as_ref() } else { global.get("home").or(store.as_ref()) };
 
         let stores = parsed.as_ref().or(own.as_ref());
@@ -145,6 +133,14 @@ impl Importer {
         self.out.put_some("mail.create_at_location", location.as_ref().map(|_| true));
         self.out.put_some("mail.location", location);
         usual.or(parsed).or(own)
+    }
+
+    /// The settings that apply to a user whose entry lacks the field.
+    fn global_fields(&mut self) -> Row {
+        let field = |name: &str| {
+            Some((name.to_owned(), without_user_field(&self.conf.take(&format!("mail_{name}"))?)?))
+        };
+        ["home", "uid", "gid"].into_iter().filter_map(field).collect()
     }
 
     fn put_root(&mut self, root: Option<&Path>) {
@@ -302,6 +298,13 @@ fn constants(query: &str) -> Row {
             .then(|| (name.trim_start_matches("userdb_").to_owned(), text))
     };
     words.windows(4).filter_map(constant).collect()
+}
+
+/// Whether a home is for one user, and does not lie in a directory that Dovecot never needed to create.
+fn is_own_home(home: &str, user: Option<&String>, store: &str) -> bool {
+    let is_personal = account_dir(home).is_some() || user.is_some_and(|user| home.contains(local_part(user)));
+    let has_mail = fixed_part(store, None).metadata().is_ok_and(|found| found.uid() != 0);
+    is_personal && (!has_mail || fixed_part(home, user).exists())
 }
 
 fn local_part(user: &str) -> &str {

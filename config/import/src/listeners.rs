@@ -31,7 +31,9 @@ const INTERNAL: &str = "aggregator anvil auth-worker config dict dict-async dict
 
 impl Importer {
     pub(crate) fn tls(&mut self) {
-        if self.conf.get("ssl").is_some_and(|value| value.eq_ignore_ascii_case("no")) {
+        // Without protocols, Dovecot only checks passwords for an MTA.
+        let is_unused = self.protocols.is_empty() && !self.is_2_4;
+        if is_unused || self.conf.get("ssl").is_some_and(|value| value.eq_ignore_ascii_case("no")) {
             self.out.put("tls.starttls", false);
             return self.drop_unused("ssl_");
         }

@@ -107,10 +107,22 @@ fn a_replica_needs_a_site_and_becomes_a_draft_of_the_other() {
 }
 
 #[test]
+fn a_home_that_was_never_created_gives_way_to_the_store() {
+    let directory = tempfile::tempdir().unwrap();
+    // Only root may do this, and for others it is not needed.
+    let _ = std::os::unix::fs::chown(directory.path(), Some(5000), None);
+    let root = directory.path().display();
+
+    let (config, _) = with(&format!("mail_home = {root}/none/%u;mail_location = maildir:{root}/%u"));
+    assert_eq!(config.mail.root, directory.path());
+}
+
+#[test]
 fn settings_that_users_would_not_notice_raise_no_alarm() {
     for more in [
         "service imap-login {;service_count = 1;}",
         "imap_capability = +SPECIAL-USE",
+        "protocols =;ssl = yes",
         "mail_attachment_dir = /a;mail_attachment_fs = sis posix;imapc_host = old.example.org",
         "service imap-login {;inet_listener imap {;name = imap;};}",
         "import_environment {;TZ = UTC;}",

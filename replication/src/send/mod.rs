@@ -312,6 +312,23 @@ impl StreamSender {
         }
     }
 
+    async fn send_batch(
+        &self,
+        call: &line_protocol::ReplicationCall,
+        records: Vec<OutgoingRecord>,
+        in_flight: &mut InFlightBatches,
+        permit: SendPermit,
+    ) -> Result<(), StreamEnd> {
+        let class = permit.class;
+        in_flight.add(&records, permit);
+        if let Some(oldest) = in_flight.oldest() {
+            self.stream.set_oldest_unacked(oldest);
+        }
+
+        self.send_records(call, records, in_flight, class).await?;
+        Ok(self.end_batch(call, self.shown(), false).await?)
+    }
+
     async fn try_serve(&self) -> Result<StreamEnd, StreamEnd> {
         let had = self.local_version().await?;
         let OpenedStream { mut call, peer_state: mut there, resume_offsets, .. } = self.open(&had).await?;
@@ -352,13 +369,7 @@ impl StreamSender {
 
                     let is_ready = self.omit_adopted_bodies(&mut call, &mut records, &mut in_flight).await?;
                     if is_ready && let Some(permit) = self.permit_for(&records, &in_flight).await {
-                        let class = permit.class;
-                        in_flight.add(&records, permit);
-                        if let Some(oldest) = in_flight.oldest() {
-                            self.stream.set_oldest_unacked(oldest);
-                        }
-                        self.send_records(&call, records, &mut in_flight, class).await?;
-                        self.end_batch(&call, self.shown(), false).await?;
+                        self.send_batch(&call, records, &mut in_flight, permit).await?;
                         if in_flight.batches.len() < BATCHES_MAX {
                             continue;
                         }

@@ -410,9 +410,15 @@ fn subscribed_rows(user: &User, pattern: &Pattern) -> Vec<(MailboxName, Vec<List
     let matching = names.into_iter().filter(|name| pattern.matches(name.as_str()));
     matching
         .map(|name| {
-            let attributes =
-                if subscriptions.contains(&name) { Vec::new() } else { vec![ListAttribute::NoSelect] };
-            (name, attributes)
+            let attribute = if subscriptions.contains(&name) {
+                user.snapshot
+                    .by_name(&name)
+                    .and_then(|entry| entry.special_use)
+                    .map(ListAttribute::SpecialUse)
+            } else {
+                Some(ListAttribute::NoSelect)
+            };
+            (name, Vec::from_iter(attribute))
         })
         .collect()
 }

@@ -75,7 +75,7 @@ fn lsub_shows_names_and_for_percent_the_levels_above_them() {
         C: e LSUB \"\" *
         S: * LSUB () \"/\" \"Archive/2024\"
         S: * LSUB () \"/\" \"INBOX\"
-        S: * LSUB () \"/\" \"Sent\"
+        S: * LSUB (\\Sent) \"/\" \"Sent\"
         S: e OK Lsub completed
         ",
     );

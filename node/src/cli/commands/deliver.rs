@@ -59,11 +59,10 @@ pub(crate) fn send(
     }
 
     let sent = client::run(&Command::Deliver(args), globals, words);
-    sent.map(exit_for_mta).map_err(|error| match error.kind {
-        ErrorKind::NotPermitted => {
-            AdminError::try_again(format!("{error}; an MTA that delivers as each recipient must use LMTP"))
-        }
-        _ => AdminError::try_again(error),
+    sent.map(exit_for_mta).map_err(|error| {
+        let is_refused = error.kind == ErrorKind::NotPermitted;
+        let advice = if is_refused { "; an MTA that delivers as each recipient must use LMTP" } else { "" };
+        AdminError::try_again(format!("{error}{advice}"))
     })
 }
 

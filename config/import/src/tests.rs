@@ -148,7 +148,8 @@ fn a_plugin_applies_only_where_it_was_loaded() {
     assert_eq!((unsupported.as_str(), config.quota.name.as_str(), config.quota.rules.len()), ("", "Mail", 1));
     assert!(config.sieve.run_personal && !with("").0.sieve.run_personal);
 
-    assert!(with("protocol imap {;mail_plugins = quota;}").1.contains("now bounces"));
+    assert!(config.quota.limits_deliveries);
+    assert!(!with("protocol imap {;mail_plugins = quota;}").0.quota.limits_deliveries);
     for (protocol, creates) in [("lda", false), ("lmtp", true)] {
         let lmtp = with(&format!("protocol {protocol} {{;lda_mailbox_autocreate = yes;}}")).0.lmtp;
         assert_eq!((lmtp.create_mailboxes, lmtp.create_detail_mailboxes), (true, creates));

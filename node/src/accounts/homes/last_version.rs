@@ -100,8 +100,11 @@ fn read(fs: &dyn Fs, file: &Path) -> Option<VersionNote> {
 fn replace(fs: &dyn Fs, file: &Path, bytes: &[u8]) -> nfs_compat::Result<()> {
     match replace_unsynced(fs, file, bytes) {
         Err(error) if error.is_not_found() => {
-            fs.create_dir(file.parent().unwrap_or(file))?;
-            replace_unsynced(fs, file, bytes)
+            // Another account can close at the same time, and create the directory first.
+            match fs.create_dir(file.parent().unwrap_or(file)) {
+                Err(error) if !error.is_exists() => Err(error),
+                Ok(()) | Err(_) => replace_unsynced(fs, file, bytes),
+            }
         }
         replaced => replaced,
     }

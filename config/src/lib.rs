@@ -23,6 +23,7 @@ mod sections;
 mod user_path;
 mod value;
 
+pub use check::{is_host_and_port, is_label};
 pub use file::{ConfigError, load};
 pub use listener::Listener;
 pub use location::{MailLayout, MailLocation};

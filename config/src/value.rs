@@ -475,11 +475,11 @@ choices! {
 }
 choices! {
     /// What a node does.
-    NodeRole { Full = "full", Edge = "edge" }
+    NodeRole { Full = "full", Edge = "edge", Arbiter = "arbiter" }
 }
 choices! {
     /// What a token of the management API allows.
-    ApiScope { Read = "read", Admin = "admin" }
+    ApiScope { Read = "read", Helpdesk = "helpdesk", Admin = "admin" }
 }
 choices! {
     /// What a quota limits.

@@ -123,7 +123,7 @@ async fn start(arguments: &Arguments) -> Result<Locking, Failure> {
     members.insert(node, String::new());
     let mut options = Options::new(arguments.state_dir.clone(), Arc::new(DiskFs::new()), node, 1, 0);
     options.lease = arguments.lease;
-    options.peers = Some(SitePeers { members, peers, handler });
+    options.peers = Some(SitePeers { arbiter: None, members, peers, handler });
     Ok(Locking::start(options).await?)
 }
 

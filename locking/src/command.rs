@@ -226,8 +226,7 @@ pub enum Command {
         store: u64,
         marks: Marks,
     },
-    /// Sent by the owner to transfer many idle buckets to another node's live session in one step. Requires
-    /// protocol level 1; see [`crate::peer::message::PROTOCOL_LEVEL`].
+    /// Sent by the owner to transfer many idle buckets to another node's live session in one step.
     GiveAway {
         buckets: Vec<(Bucket, Epoch)>,
         to: NodeId,

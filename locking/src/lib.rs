@@ -15,6 +15,7 @@
 //! - An *instance* is one membership of a node. A node that is removed and added again is a new instance.
 //! - To *found* the service is to initialize it. Each founding has a higher *incarnation* number.
 
+mod arbiter;
 pub mod client;
 mod clock;
 pub mod command;
@@ -28,6 +29,7 @@ pub mod server;
 pub mod state;
 pub mod witnesses;
 
+pub use arbiter::Arbiter;
 pub use client::{
     BucketLoad, BucketOwner, BucketPlacement, BucketStatus, GrantError, Locking, NodeStatus, Options,
     QuorumStatus, Role, Status, Surplus, WitnessCounters, WitnessError, WitnessTicket, fair_share,

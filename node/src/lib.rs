@@ -5,6 +5,7 @@
 
 pub mod accounts;
 pub mod admin;
+mod arbiter;
 pub mod budgets;
 pub mod cli;
 pub mod cluster;
@@ -17,6 +18,7 @@ pub mod integrations;
 pub mod pool;
 pub mod process;
 pub mod rebalance;
+pub mod roster;
 pub mod sandbox;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded_bugs;

@@ -1,4 +1,4 @@
-//! Prepares the process of a node or an edge: binds the sockets, drops root and enters the sandbox.
+//! Prepares the process of a node, an edge or an arbiter: binds the sockets, drops root and enters the sandbox.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,6 +18,7 @@ use crate::server::Misconfigured;
 use crate::server::admin::CommandRunner;
 use crate::server::privileges::{self, RunAs};
 use crate::server::sockets::{self, Sockets};
+use crate::telemetry::activity;
 use crate::volume::{claim, startup_check};
 
 /// Runs a node until it is signalled to stop. `watcher` runs on a thread of its own, inside the sandbox.
@@ -40,6 +41,14 @@ pub fn run(
         return runtime.block_on(edge::serve(config, config_file, sockets, hangup_signal(&runtime)?));
     }
 
+    if !config.is_full_node() {
+        sockets::create_directory(&config.node.state_dir, run_as)?;
+        let sockets = Sockets::bind(&config, run_as)?;
+        let runtime = confined_runtime(&config, &config_file, &sockets.keys, run_as, watcher)?;
+        let _lock = lock_state(&config)?;
+        return runtime.block_on(crate::arbiter::serve(config, sockets, hangup_signal(&runtime)?));
+    }
+
     let silent = startup_check::log_if_unresponsive(&config.mail.root)?;
     sockets::prepare_directories(&config, run_as)?;
     crate::server::backup_options::prepare_directory(&config, run_as);
@@ -52,21 +61,27 @@ pub fn run(
     let runtime = confined_runtime(&config, &config_file, &sockets.keys, run_as, watcher)?;
     let hangup = hangup_signal(&runtime)?;
 
-    let _lock = DirectoryLock::acquire(&config.node.state_dir).context(
-        "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
-    )?;
+    let _lock = lock_state(&config)?;
     startup_check::examine_at_start(&config, silent)?;
-    let mode = if config.cluster.member.0.len() > 1 { LockMode::Shared } else { LockMode::Exclusive };
+    let mode = if config.is_cluster() { LockMode::Shared } else { LockMode::Exclusive };
     let _tree_lock = claim::lock(&config.mail.root, mode)?;
     crate::telemetry::audit::start(
         config.log.audit.clone().unwrap_or_else(|| config.node.state_dir.join("audit.jsonl")),
     )
     .map_err(Misconfigured::of)?;
+    activity::start(&config.node.state_dir, config.node.id, config.log.activity.0)?;
 
     let outcome = runtime.block_on(crate::server::serve(config, config_file, sockets, hangup, runner));
+    activity::flush();
     // Reads from a hung file server must not block the exit. Everything committed is already on disk.
     runtime.shutdown_timeout(Duration::from_secs(5));
     outcome
+}
+
+fn lock_state(config: &Config) -> Result<DirectoryLock> {
+    DirectoryLock::acquire(&config.node.state_dir).context(
+        "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
+    )
 }
 
 fn hangup_signal(runtime: &Runtime) -> std::io::Result<Signal> {

@@ -24,7 +24,7 @@ impl MetricSink for Registry {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ReplicationMetrics {
     lag: Family<BySite, Seconds>,
     accounts_behind: Family<BySite, Gauge>,
@@ -105,6 +105,23 @@ impl ReplicationMetrics {
         let help = "Accounts whose digest differed from the peer site's at the same version, which means \
          that one site lost data";
         registry.register("replication_differing", help, self.differing.clone());
+    }
+
+    /// Drops the gauges of a removed peer, so that they raise no alert.
+    pub(crate) fn forget_peer(&self, site: &str) {
+        let by = BySite { site: site.to_owned() };
+        for family in [&self.accounts_behind, &self.changes_behind, &self.parked, &self.guarded] {
+            family.remove(&by);
+        }
+        for family in [&self.lag, &self.round_trip, &self.clock_ahead] {
+            family.remove(&by);
+        }
+
+        for level in LEVELS {
+            let by = ByLevel { site: site.to_owned(), level };
+            self.level_accounts.remove(&by);
+            self.level_lag.remove(&by);
+        }
     }
 
     pub(crate) fn for_peer(&self, site: &str) -> PeerMetrics {

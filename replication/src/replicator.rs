@@ -39,6 +39,7 @@ use crate::host::{GenerationId, Host, Replica};
 use crate::metrics::{PeerMetrics, ReplicationMetrics};
 use crate::peer::ack_mode::{AckModes, is_semi_sync};
 use crate::peer::clock::PeerClock;
+use crate::peer::list::PeerList;
 use crate::peer::policy::PeerPolicy;
 use crate::peer::restart_check::RestartCheck;
 use crate::receive::removal_guard::GuardedAccounts;
@@ -77,12 +78,14 @@ const PAUSED_CONTENTS: &[u8] =
 pub struct Replicator {
     pub(crate) own: SiteHeartbeat,
     pub(crate) slot: SiteId,
-    pub(crate) peers: Vec<Arc<PeerSite>>,
+    pub(crate) peers: PeerList,
+    tls: NodeTls,
+    metrics: ReplicationMetrics,
     pub(crate) modes: AckModes,
     /// `replication.strict_uids`.
     pub has_strict_uids: bool,
-    /// Queue of changed accounts. `None` if there are no peers.
-    pub(crate) changes: Option<mpsc::UnboundedSender<Arc<dyn Replica>>>,
+    /// Queue of changed accounts.
+    pub(crate) changes: mpsc::UnboundedSender<Arc<dyn Replica>>,
     pub(crate) change_receiver: Mutex<Option<mpsc::UnboundedReceiver<Arc<dyn Replica>>>>,
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     /// Counts the messages that no peer confirmed in time.
@@ -111,11 +114,15 @@ pub struct PeerSite {
     pub slot: SiteId,
     /// A channel to any node of the peer. Replacing it restarts the streams.
     pub(crate) any: watch::Sender<Channel>,
-    pub(crate) dial: Box<dyn Fn() -> Channel + Send + Sync>,
+    tls: NodeTls,
+    addresses: Mutex<Vec<String>>,
+    /// Ends the peer's tasks, and hides it from the list.
+    pub(crate) removed: watch::Sender<bool>,
+    is_started: AtomicBool,
     /// Channels to individual nodes of the peer, for reaching an account's owner.
     pub(crate) nodes: Channels,
-    /// A channel for each configured address, which connects when it is first used.
-    pub(crate) configured_nodes: Vec<Channel>,
+    /// A channel for each address, which connects when it is first used.
+    pub(crate) configured_nodes: Mutex<Vec<Channel>>,
     /// Time of the last heartbeat reply in milliseconds since this node started, or 0 if there was none.
     pub(crate) last_reply_ms: AtomicU64,
     /// The sites that the peer reaches directly, one bit per slot.
@@ -173,67 +180,20 @@ impl Replicator {
             catalog: None,
         };
 
-        let mut others = Vec::new();
         let superblock = store::paths::superblock(&config.mail.root);
         let directory = superblock.parent().map_or_else(|| config.mail.root.clone(), PathBuf::from);
-        for site in &config.replication.site.0 {
-            let paused = fs.exists(&directory.join(format!("{PAUSED_FILE}{}", site.name)))?;
-            let to = tls.clone();
-            let name = site.name.clone();
-            let peers = site.peers.clone();
-            let dial = move || rpc::peer::site_channel(to.clone(), &name, peers.clone());
-            let dial_node =
-                |address: &String| rpc::peer::site_channel(tls.clone(), &site.name, vec![address.clone()]);
-            let peer_metrics = metrics.for_peer(&site.name);
-            let slot = SiteId::new(site.slot).context("replication.site.slot is above 15")?;
-
-            others.push(Arc::new(PeerSite {
-                name: site.name.clone(),
-                slot,
-                any: watch::Sender::new(dial()),
-                dial: Box::new(dial),
-                nodes: Channels::new(tls.clone(), &site.name, []),
-                configured_nodes: site.peers.iter().map(dial_node).collect(),
-                last_reply_ms: AtomicU64::new(0),
-                reaches: AtomicU16::new(0),
-                called: Notify::new(),
-                exchange: CatalogExchange::default(),
-                clock: PeerClock::default(),
-                full_ms: AtomicU64::new(0),
-                up: watch::Sender::new(false),
-                was_called: AtomicBool::new(false),
-                was_up: AtomicBool::new(false),
-                paused: AtomicBool::new(paused),
-                mode: site.mode,
-                policy: PeerPolicy::new(slot, site),
-                scheduler: SendScheduler::new(),
-                acks: PeerAcks::default(),
-                down_reason: Mutex::new("it has not answered yet".to_owned()),
-                is_lagging: AtomicBool::new(false),
-                lag_days: AtomicU64::new(0),
-                streams: Mutex::default(),
-                guards: GuardedAccounts::new(peer_metrics.guarded.clone()),
-                peer_metrics,
-                scrub: ScrubSchedule::new(crate::time::unix_us() / 1000),
-                acked: AckedPositions::default(),
-                restart_check: Mutex::default(),
-                skew: Mutex::default(),
-                is_ahead: AtomicBool::new(false),
-            }));
-        }
-
         let (changes, receiver) = mpsc::unbounded_channel();
-        let (changes, receiver) =
-            if others.is_empty() { (None, None) } else { (Some(changes), Some(receiver)) };
 
         let replicator = Arc::new(Self {
             own,
             slot: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
-            peers: others,
+            peers: PeerList::default(),
+            tls: tls.clone(),
+            metrics: metrics.clone(),
             has_strict_uids: config.replication.strict_uids,
             modes: AckModes::new(&config.replication.accounts.0),
             changes,
-            change_receiver: Mutex::new(receiver),
+            change_receiver: Mutex::new(Some(receiver)),
             host: OnceLock::new(),
             unconfirmed: metrics.unconfirmed.clone(),
             fs: Arc::clone(fs),
@@ -247,8 +207,80 @@ impl Replicator {
             is_refilling: AtomicBool::new(false),
             surveys: SurveyReports::default(),
         });
-        replicator.set_bandwidth(&config.replication.site.0);
+        replicator.set_peers(&config.replication.site)?;
         Ok(replicator)
+    }
+
+    /// Adds and removes peers, and updates their addresses. [`Self::start`] starts the new ones. Calls must not
+    /// overlap. Blocking.
+    pub fn set_peers(&self, sites: &[ReplicationSite]) -> Result<()> {
+        for peer in &self.peers {
+            match sites.iter().find(|site| site.name == peer.name && site.slot == peer.slot.slot()) {
+                Some(site) => peer.set_addresses(&site.peers),
+                None => {
+                    peer.removed.send_replace(true);
+                    peer.paused.store(true, Ordering::Relaxed);
+                    peer.up.send_replace(false);
+                    peer.exchange.gate.open();
+                    self.metrics.forget_peer(&peer.name);
+                }
+            }
+        }
+
+        for site in sites.iter().filter(|site| self.slot_of(&site.name).is_none()) {
+            self.peers.push(&Arc::new(self.new_peer(site)?))?;
+        }
+        Ok(())
+    }
+
+    fn new_peer(&self, site: &ReplicationSite) -> Result<PeerSite> {
+        let paused = self.fs.exists(&self.directory.join(format!("{PAUSED_FILE}{}", site.name)))?;
+        let slot = SiteId::new(site.slot).context("replication.site.slot is above 15")?;
+        let peer_metrics = self.metrics.for_peer(&site.name);
+
+        let peer = PeerSite {
+            name: site.name.clone(),
+            slot,
+            any: watch::Sender::new(rpc::peer::site_channel(
+                self.tls.clone(),
+                &site.name,
+                site.peers.clone(),
+            )),
+            tls: self.tls.clone(),
+            addresses: Mutex::default(),
+            removed: watch::Sender::new(false),
+            is_started: AtomicBool::new(false),
+            nodes: Channels::new(self.tls.clone(), &site.name, []),
+            configured_nodes: Mutex::default(),
+            last_reply_ms: AtomicU64::new(0),
+            reaches: AtomicU16::new(0),
+            called: Notify::new(),
+            exchange: CatalogExchange::default(),
+            clock: PeerClock::default(),
+            full_ms: AtomicU64::new(0),
+            up: watch::Sender::new(false),
+            was_called: AtomicBool::new(false),
+            was_up: AtomicBool::new(false),
+            paused: AtomicBool::new(paused),
+            mode: site.mode,
+            policy: PeerPolicy::new(slot, site),
+            scheduler: SendScheduler::new(),
+            acks: PeerAcks::default(),
+            down_reason: Mutex::new("it has not answered yet".to_owned()),
+            is_lagging: AtomicBool::new(false),
+            lag_days: AtomicU64::new(0),
+            streams: Mutex::default(),
+            guards: GuardedAccounts::new(peer_metrics.guarded.clone()),
+            peer_metrics,
+            scrub: ScrubSchedule::new(crate::time::unix_us() / 1000),
+            acked: AckedPositions::default(),
+            restart_check: Mutex::default(),
+            skew: Mutex::default(),
+            is_ahead: AtomicBool::new(false),
+        };
+        peer.set_addresses(&site.peers);
+        peer.scheduler.set_limits(site.bandwidth.0, site.compare_bandwidth.0);
+        Ok(peer)
     }
 
     /// Applies the configured bandwidth limits to each peer.
@@ -262,9 +294,9 @@ impl Replicator {
 
     /// Reports that the account has committed changes that peers may lack. Does not block.
     pub fn notify_changed(&self, account: &Arc<dyn Replica>) {
-        if let Some(update) = &self.changes {
+        if !self.peers.is_empty() {
             // The receiver is gone during shutdown.
-            let _ = update.send(Arc::clone(account));
+            let _ = self.changes.send(Arc::clone(account));
         }
     }
 
@@ -448,17 +480,27 @@ impl Replicator {
         Ok(true)
     }
 
-    /// Starts the replication tasks, which run until `ended` is set.
-    pub fn start(self: &Arc<Self>, host: Arc<dyn Host>, ended: &watch::Receiver<bool>) {
-        let Some(mut receiver) = self.change_receiver.lock().take() else { return };
-        // This runs only once, so the cell is empty.
-        let _ = self.host.set(Arc::clone(&host));
-        tokio::spawn(crate::receive::missing_bodies::watch(Arc::clone(&host), ended.clone()));
+    /// Like [`Self::start`], for peers that were added while the node serves. They have nothing that logins would
+    /// have to wait for, and lack all accounts.
+    pub fn start_added(self: &Arc<Self>, host: Arc<dyn Host>, ended: &watch::Receiver<bool>) {
+        for peer in self.peers.iter().filter(|peer| !peer.is_started.load(Ordering::Relaxed)) {
+            peer.exchange.gate.open();
+        }
+        self.start(host, ended);
+    }
 
-        for peer in &self.peers {
+    /// Starts the replication tasks that do not run yet. They run until `ended` is set.
+    pub fn start(self: &Arc<Self>, host: Arc<dyn Host>, ended: &watch::Receiver<bool>) {
+        if self.peers.is_empty() {
+            return;
+        }
+        let host = Arc::clone(self.host.get_or_init(|| host));
+
+        for peer in self.peers.iter().filter(|peer| !peer.is_started.swap(true, Ordering::Relaxed)) {
             let replicator = Arc::clone(self);
             let peer = Arc::clone(peer);
             let mut ended = ended.clone();
+            let mut removed = peer.removed.subscribe();
             let host = Arc::clone(&host);
             tokio::spawn(async move {
                 tokio::select! {
@@ -466,9 +508,13 @@ impl Replicator {
                     () = pull::run(&*host, &peer) => {}
                     () = push::run(&replicator, &*host, &peer) => {}
                     _ = ended.wait_for(|ended| *ended) => {}
+                    _ = removed.wait_for(|removed| *removed) => {}
                 }
             });
         }
+
+        let Some(mut receiver) = self.change_receiver.lock().take() else { return };
+        tokio::spawn(crate::receive::missing_bodies::watch(Arc::clone(&host), ended.clone()));
 
         let replicator = Arc::clone(self);
         let mut over = ended.clone();
@@ -523,6 +569,21 @@ impl Replicator {
 }
 
 impl PeerSite {
+    /// A new channel to whichever node answers first.
+    pub(crate) fn dial(&self) -> Channel {
+        rpc::peer::site_channel(self.tls.clone(), &self.name, self.addresses.lock().clone())
+    }
+
+    /// The present connection stays until it fails.
+    fn set_addresses(&self, addresses: &[String]) {
+        if std::mem::replace(&mut *self.addresses.lock(), addresses.to_vec()) == addresses {
+            return;
+        }
+        let dial =
+            |address: &String| rpc::peer::site_channel(self.tls.clone(), &self.name, vec![address.clone()]);
+        *self.configured_nodes.lock() = addresses.iter().map(dial).collect();
+    }
+
     /// Checks that the peer's name and slot match the configuration.
     pub(crate) fn check_identity(&self, found: &SiteHeartbeat) -> Result<(), ReplicationError> {
         if (found.site.as_str(), found.slot) == (self.name.as_str(), self.slot.slot()) {
@@ -605,7 +666,8 @@ impl PeerSite {
                 days,
                 accounts,
                 "a peer site is a day or more behind; all data that it needs to catch up is being \
-                 kept. If it is permanently gone, remove it from [[replication.site]]"
+                 kept. If it is permanently gone, run `roost replication remove`, or remove it from \
+                 [[replication.site]]"
             );
         }
     }

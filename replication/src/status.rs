@@ -16,6 +16,9 @@ pub struct SiteStatus {
     pub site: String,
     pub slot: u8,
     pub up: bool,
+    /// Whether an operator has paused replication with the site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
     /// Why the peer is down.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
@@ -144,6 +147,7 @@ impl Replicator {
                 site: peer.name.clone(),
                 slot: peer.slot.slot(),
                 up,
+                paused: peer.is_paused(),
                 trouble: (!up).then(|| peer.down_reason.lock().clone()),
                 lag_seconds: behind.first().map_or(0.0, |account| account.lag_seconds),
                 looked: looked.clone(),

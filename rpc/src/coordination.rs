@@ -153,7 +153,7 @@ impl<H> Receiver<H> {
         })?;
 
         let peer = PeerIdentity::require(peer)?;
-        if (peer.site.as_str(), u32::from(peer.node)) != (site.as_str(), from) {
+        if (peer.voting_site(), u32::from(peer.node)) != (site.as_str(), from) {
             return Err(Status::permission_denied(format!(
                 "a message says that it is from node {from} of site {site}, but the certificate is that of node {} of \
                  site {}: give each node its own certificate",

@@ -6,6 +6,7 @@ use std::fmt;
 
 pub mod admin;
 pub mod coordination;
+pub mod enrolment;
 pub mod peer;
 pub mod pki;
 mod read_ahead;
@@ -30,10 +31,36 @@ const URI_NODE: &str = "/node/";
 /// Follows the site in an edge's identity. No site can have such a name, so every service between nodes refuses an
 /// edge, and so does a release that has no edges.
 const EDGE_SUFFIX: &str = "/edge";
+/// Likewise for an arbiter, which only the coordination service admits.
+const ARBITER_SUFFIX: &str = "/arbiter";
 
 impl PeerIdentity {
     pub fn new(site: &str, node: u8, is_edge: bool) -> Self {
         Self { site: format!("{site}{}", if is_edge { EDGE_SUFFIX } else { "" }), node }
+    }
+
+    pub fn arbiter(site: &str, node: u8) -> Self {
+        Self { site: format!("{site}{ARBITER_SUFFIX}"), node }
+    }
+
+    pub fn is_arbiter(&self) -> bool {
+        self.site.ends_with(ARBITER_SUFFIX)
+    }
+
+    /// The word for the role, as in the flags of `roost cluster pki issue`.
+    pub fn role(&self) -> &'static str {
+        if self.is_edge() {
+            "edge"
+        } else if self.is_arbiter() {
+            "arbiter"
+        } else {
+            "node"
+        }
+    }
+
+    /// The site in which this identity may vote. An edge's is not the name of a site.
+    pub(crate) fn voting_site(&self) -> &str {
+        self.site.strip_suffix(ARBITER_SUFFIX).unwrap_or(&self.site)
     }
 
     pub fn is_edge(&self) -> bool {
@@ -42,7 +69,7 @@ impl PeerIdentity {
 
     /// The site whose CA signs this identity.
     pub fn home_site(&self) -> &str {
-        self.site.strip_suffix(EDGE_SUFFIX).unwrap_or(&self.site)
+        self.site.strip_suffix(EDGE_SUFFIX).unwrap_or(self.voting_site())
     }
 
     /// Returns the connection's authenticated identity, or a `PermissionDenied` status if it has none.
@@ -69,13 +96,7 @@ impl PeerIdentity {
 
 impl fmt::Display for PeerIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} {} of site {}",
-            if self.is_edge() { "edge" } else { "node" },
-            self.node,
-            self.home_site()
-        )
+        write!(f, "{} {} of site {}", self.role(), self.node, self.home_site())
     }
 }
 

@@ -19,19 +19,23 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
+use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tonic::transport::{Endpoint, Server, Uri};
 
+use crate::enrolment::EnrolmentStream;
 use crate::read_ahead::ReadAhead;
 use crate::revocation::RevocableStream;
-use crate::tls::{ALPN, EDGE_ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name};
+use crate::tls::{
+    ALPN, EDGE_ALPN, ENROLMENT_ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name,
+};
 use crate::{PeerIdentity, tunnel};
 
 pub use tonic::service::Routes;
@@ -122,15 +126,29 @@ impl PeerStream {
     }
 }
 
+/// An incoming connection after its handshake.
+pub enum Incoming {
+    Peer(PeerStream),
+    Enrolment(EnrolmentStream),
+}
+
 /// Performs the TLS handshake on an incoming connection and identifies the peer.
-pub async fn accept(
-    acceptor: &Handshaker<TlsAcceptor>,
-    stream: TcpStream,
-) -> Result<PeerStream, PeerHandshakeError> {
+pub async fn accept(tls: &NodeTls, stream: TcpStream) -> Result<Incoming, PeerHandshakeError> {
     // Frames are written whole, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
-    let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.with.accept(ReadAhead::new(stream))).await;
+    let acceptor = tls.acceptor();
+    let handshake = async {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
+        let enrols = start.client_hello().alpn().into_iter().flatten().eq([ENROLMENT_ALPN]);
+        let config = if enrols { tls.enrolment_config() } else { Arc::clone(acceptor.with.config()) };
+        start.into_stream(config).await
+    };
+    let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
     let stream = shaken.map_err(|_| PeerHandshakeError::Slow)??;
+
+    if stream.get_ref().1.alpn_protocol() == Some(ENROLMENT_ALPN) {
+        return Ok(Incoming::Enrolment(EnrolmentStream::new(stream)));
+    }
 
     let (_, session) = stream.get_ref();
     let wants_passage = session.alpn_protocol() == Some(TUNNEL_ALPN);
@@ -151,7 +169,7 @@ pub async fn accept(
 
     let certificate = certificate.clone();
     let stream = RevocableStream::new(stream, &certificate, acceptor.watch.clone());
-    Ok(PeerStream { stream, identity, wants_passage })
+    Ok(Incoming::Peer(PeerStream { stream, identity, wants_passage }))
 }
 
 impl Connected for PeerStream {
@@ -218,6 +236,7 @@ pub struct Channels {
     peers: Arc<Mutex<BTreeMap<u8, Peer>>>,
     /// How long a node must be unreachable before a tunnel is tried. `None` disables tunnels.
     tunnel_after: Option<Duration>,
+    admits_arbiters: bool,
 }
 
 struct Peer {
@@ -246,7 +265,13 @@ impl Channels {
     pub fn new(tls: NodeTls, site: &str, addresses: impl IntoIterator<Item = (u8, String)>) -> Self {
         let peers = addresses.into_iter().map(|(node, address)| (node, Peer::at(address)));
         let peers = Arc::new(Mutex::new(peers.collect()));
-        Self { tls, site: site.into(), peers, tunnel_after: None }
+        Self { tls, site: site.into(), peers, tunnel_after: None, admits_arbiters: false }
+    }
+
+    /// For the coordination service. No other call may go to an arbiter.
+    #[must_use]
+    pub fn admitting_arbiters(self) -> Self {
+        Self { admits_arbiters: true, ..self }
     }
 
     /// Enables tunnels to a node that has been unreachable for `silence`. By then, a node that has died no
@@ -319,7 +344,12 @@ impl Channels {
     async fn dial(&self, node: u8, address: &str, route: &Mutex<PeerRoute>) -> io::Result<Dialled> {
         let identity = PeerIdentity { site: self.site.to_string(), node };
         // Build the connector for each dial, so that it uses the current certificate.
-        let connector = self.tls.connector(identity).map_err(io::Error::other)?;
+        let connector = if self.admits_arbiters {
+            self.tls.connector_to_voter(identity)
+        } else {
+            self.tls.connector(identity)
+        };
+        let connector = connector.map_err(io::Error::other)?;
         let error = match tokio::time::timeout(CONNECT_TIMEOUT, dial(&connector, address)).await {
             Ok(Ok(stream)) => {
                 *route.lock() = PeerRoute::default();

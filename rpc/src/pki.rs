@@ -4,14 +4,16 @@
 //! Invariants:
 //! - A node's certificate holds the URI `roost://site/S/node/N` and the node's addresses. It is valid for
 //!   both client and server authentication.
-//! - Certificates never expire. Nodes must interoperate regardless of their clocks (A-3), and a forgotten
-//!   expiry date must not stop a site. A leaked key calls for revocation or a new CA.
+//! - A certificate expires only if its holder renews it by itself. Nodes must interoperate regardless of their
+//!   clocks (A-3), and a forgotten expiry date must not stop a site. A leaked key calls for revocation or a new CA.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
+    date_time_ymd,
 };
 
 use crate::PeerIdentity;
@@ -44,6 +46,8 @@ pub enum PkiError {
          new CA in another directory"
     )]
     Mismatch(TlsError),
+    #[error("the public key is not one of P-256")]
+    BadPublicKey,
     #[error("cannot generate a certificate: {0}")]
     Failed(#[from] rcgen::Error),
 }
@@ -70,6 +74,60 @@ pub fn issue(
     // Detect a mismatched CA certificate and key now, before peers reject the node.
     tls::check_issued(&ca.certificate, &pair.certificate, identity).map_err(PkiError::Mismatch)?;
     Ok(pair)
+}
+
+/// A private key in PEM, and its SubjectPublicKeyInfo.
+pub struct NewKey {
+    pub private: String,
+    pub public: Vec<u8>,
+}
+
+pub fn make_key() -> Result<NewKey, PkiError> {
+    let key = KeyPair::generate()?;
+    Ok(NewKey { private: key.serialize_pem(), public: key.subject_public_key_info() })
+}
+
+/// A point on P-256, which is the curve of [`make_key`].
+struct PublicKey<'a>(&'a [u8]);
+
+impl<'a> PublicKey<'a> {
+    const POINT_BYTES: usize = 65;
+
+    fn parse(info: &'a [u8]) -> Option<Self> {
+        let key = Self(info.last_chunk::<{ PublicKey::POINT_BYTES }>()?);
+        (key.subject_public_key_info() == info).then_some(key)
+    }
+}
+
+impl PublicKeyData for PublicKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
+/// Issues a certificate for a key that another machine has made with [`make_key`].
+pub fn certify(
+    ca: &CertificateAndKey,
+    identity: &PeerIdentity,
+    public_key: &[u8],
+    expiry_unix_s: u64,
+) -> Result<String, PkiError> {
+    check(identity)?;
+    let key = PublicKey::parse(public_key).ok_or(PkiError::BadPublicKey)?;
+    let issuer = Issuer::new(ca_params()?, KeyPair::from_pem(&ca.key).map_err(PkiError::BadKey)?);
+
+    let mut params = node_params(identity, &[])?;
+    params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(expiry_unix_s);
+    // The default is derived from the key, and would be the same after a renewal.
+    params.serial_number = Some(expiry_unix_s.into());
+    let certificate = params.signed_by(&key, &issuer)?.pem();
+
+    tls::check_issued(&ca.certificate, &certificate, identity).map_err(PkiError::Mismatch)?;
+    Ok(certificate)
 }
 
 fn check(identity: &PeerIdentity) -> Result<(), PkiError> {

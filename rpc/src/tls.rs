@@ -39,6 +39,8 @@ pub const ALPN: &[u8] = b"roost/1";
 pub(crate) const TUNNEL_ALPN: &[u8] = b"roost-passage/1";
 /// The only ALPN protocol that an edge may use.
 pub(crate) const EDGE_ALPN: &[u8] = b"roost-edge/1";
+/// The only ALPN protocol that needs no certificate ([`crate::enrolment`]).
+pub(crate) const ENROLMENT_ALPN: &[u8] = b"roost-enrolment/1";
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TlsError {
@@ -52,7 +54,10 @@ pub enum TlsError {
         "the certificate names no node: it has no URI roost://site/S/node/N; make one with `roost cluster pki issue`"
     )]
     NoIdentity,
-    #[error("the certificate is for {found}, not for {expected}: make one with `roost cluster pki issue{}`", if expected.is_edge() { " --edge" } else { "" })]
+    #[error(
+        "the certificate is for {found}, not for {expected}: make one with `roost cluster pki issue{}`",
+        role_flag(expected)
+    )]
     WrongIdentity { found: PeerIdentity, expected: PeerIdentity },
     #[error("the certificate is for {0}, and no CA of that site is configured here")]
     UnknownSite(PeerIdentity),
@@ -62,8 +67,14 @@ pub enum TlsError {
         "the certificate for {0} was revoked (cluster.tls.revoked): issue another with `roost cluster pki issue`"
     )]
     Revoked(PeerIdentity),
+    #[error("the node does not have the CA that the token names")]
+    OtherCa,
     #[error("TLS cannot be set up: {0}")]
     Setup(String),
+}
+
+fn role_flag(identity: &PeerIdentity) -> String {
+    if identity.site == identity.home_site() { String::new() } else { format!(" --{}", identity.role()) }
 }
 
 /// PEM text of a node's certificate files.
@@ -89,6 +100,8 @@ struct NodeTlsState {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     server: Arc<ServerConfig>,
+    /// It admits clients without a certificate, and sends the site's CA with the chain.
+    enrolment: Arc<ServerConfig>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -182,6 +195,23 @@ impl NodeTls {
         Handshaker { with: TlsAcceptor::from(Arc::clone(&self.current().server)), watch }
     }
 
+    pub(crate) fn enrolment_config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.current().enrolment)
+    }
+
+    /// The PEM text of the CAs that sign this site's certificates.
+    pub fn own_ca(&self) -> String {
+        self.current().trust.texts.get(self.identity.home_site()).cloned().unwrap_or_default()
+    }
+
+    /// A connector that accepts a member of this site as a full node or as an arbiter.
+    pub(crate) fn connector_to_voter(
+        &self,
+        voter: PeerIdentity,
+    ) -> Result<Handshaker<TlsConnector>, TlsError> {
+        self.connector_to(ExpectedPeer::Voter(voter), ALPN)
+    }
+
     /// A connector with the current configuration that accepts only `peer`.
     pub fn connector(&self, peer: PeerIdentity) -> Result<Handshaker<TlsConnector>, TlsError> {
         self.connector_for(peer, ALPN)
@@ -201,7 +231,11 @@ impl NodeTls {
         self.connector_to(ExpectedPeer::Node(peer), alpn)
     }
 
-    fn connector_to(&self, wanted: ExpectedPeer, alpn: &[u8]) -> Result<Handshaker<TlsConnector>, TlsError> {
+    pub(crate) fn connector_to(
+        &self,
+        wanted: ExpectedPeer,
+        alpn: &[u8],
+    ) -> Result<Handshaker<TlsConnector>, TlsError> {
         let watch = RevocationWatch::new(self);
         Ok(Handshaker { with: self.current().connector(wanted, alpn)?, watch })
     }
@@ -216,16 +250,23 @@ impl NodeTlsState {
         let trust = Arc::new(trust);
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = Arc::new(PeerClientVerifier { trust: Arc::clone(&trust), algorithms });
+        let server = |chain, is_mandatory, protocols: &[&[u8]]| {
+            let verifier = PeerClientVerifier { trust: Arc::clone(&trust), algorithms, is_mandatory };
+            let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+                .with_protocol_versions(&[&version::TLS13])
+                .map_err(setup)?
+                .with_client_cert_verifier(Arc::new(verifier))
+                .with_single_cert(chain, key.clone_key())
+                .map_err(TlsError::Key)?;
+            server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+            Ok::<_, TlsError>(Arc::new(server))
+        };
 
-        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&version::TLS13])
-            .map_err(setup)?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(TlsError::Key)?;
-        server.alpn_protocols = vec![ALPN.to_vec(), TUNNEL_ALPN.to_vec(), EDGE_ALPN.to_vec()];
-        Ok(Self { trust, chain, key, server: Arc::new(server), provider })
+        let own_ca = trust.texts.get(identity_of(&chain[0])?.home_site()).map_or("", String::as_str);
+        let with_ca = [chain.clone(), certificates(own_ca, "CA's certificate")?].concat();
+        let enrolment = server(with_ca, false, &[ENROLMENT_ALPN])?;
+        let server = server(chain.clone(), true, &[ALPN, TUNNEL_ALPN, EDGE_ALPN])?;
+        Ok(Self { trust, chain, key, server, enrolment, provider })
     }
 
     fn connector(&self, wanted: ExpectedPeer, alpn: &[u8]) -> Result<TlsConnector, TlsError> {
@@ -329,9 +370,61 @@ impl Trust {
 
 /// The peer that an outgoing connection must reach.
 #[derive(Debug)]
-enum ExpectedPeer {
+pub(crate) enum ExpectedPeer {
     Node(PeerIdentity),
+    /// This node, or the arbiter with its id.
+    Voter(PeerIdentity),
     AnyOf(String),
+    /// Any full node of the site, under the CA that it sends and that has this fingerprint.
+    Pinned {
+        site: String,
+        ca: CaFingerprint,
+    },
+}
+
+/// A hash of the certificates of a site's CAs.
+pub type CaFingerprint = [u8; 32];
+
+/// Fails unless `ca` can be trusted for a site.
+pub fn fingerprint_of(ca: &str) -> Result<CaFingerprint, TlsError> {
+    Trust::default().with_ca("", ca)?;
+    Ok(fingerprint(&certificates(ca, "CA's certificate")?))
+}
+
+fn fingerprint(certificates: &[CertificateDer<'_>]) -> CaFingerprint {
+    let mut hasher = blake3::Hasher::new();
+    for certificate in certificates {
+        hasher.update(blake3::hash(certificate).as_bytes());
+    }
+    hasher.finalize().into()
+}
+
+/// Trusts the end of `chain` that has the fingerprint `ca`.
+fn pinned_trust(site: &str, ca: &CaFingerprint, chain: &[CertificateDer<'_>]) -> Result<Trust, TlsError> {
+    let mut ends = (0..chain.len()).map(|start| &chain[start..]);
+    let pinned = ends.find(|end| fingerprint(end) == *ca).ok_or(TlsError::OtherCa)?;
+
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(pinned.iter().cloned());
+    Ok(Trust { sites: BTreeMap::from([(site.to_owned(), Arc::new(roots))]), ..Trust::default() })
+}
+
+/// A connector for a machine that has no certificate yet.
+pub(crate) fn pinned_connector(site: &str, ca: CaFingerprint) -> Result<TlsConnector, TlsError> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = Arc::new(PeerServerVerifier {
+        wanted: ExpectedPeer::Pinned { site: site.to_owned(), ca },
+        trust: Arc::default(),
+        algorithms: provider.signature_verification_algorithms,
+    });
+    let mut config = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&version::TLS13])
+        .map_err(setup)?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![ENROLMENT_ALPN.to_vec()];
+    Ok(TlsConnector::from(Arc::new(config)))
 }
 
 /// Verifies that a server is the expected peer.
@@ -351,10 +444,20 @@ impl ServerCertVerifier for PeerServerVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let found = self.trust.check_at(certificate, intermediates, now).map_err(refused)?;
+        let trust = match &self.wanted {
+            ExpectedPeer::Pinned { site, ca } => &pinned_trust(site, ca, intermediates).map_err(refused)?,
+            ExpectedPeer::Node(_) | ExpectedPeer::Voter(_) | ExpectedPeer::AnyOf(_) => &*self.trust,
+        };
+        let found = trust.check_at(certificate, intermediates, now).map_err(refused)?;
+
         let expected = match &self.wanted {
-            ExpectedPeer::Node(expected) => expected.clone(),
-            ExpectedPeer::AnyOf(site) => PeerIdentity { site: site.clone(), node: found.node },
+            ExpectedPeer::Voter(voter) if found.is_arbiter() => {
+                PeerIdentity::arbiter(&voter.site, voter.node)
+            }
+            ExpectedPeer::Node(expected) | ExpectedPeer::Voter(expected) => expected.clone(),
+            ExpectedPeer::AnyOf(site) | ExpectedPeer::Pinned { site, .. } => {
+                PeerIdentity { site: site.clone(), node: found.node }
+            }
         };
         if found != expected {
             return Err(refused(TlsError::WrongIdentity { found, expected }));
@@ -390,9 +493,14 @@ impl ServerCertVerifier for PeerServerVerifier {
 struct PeerClientVerifier {
     trust: Arc<Trust>,
     algorithms: WebPkiSupportedAlgorithms,
+    is_mandatory: bool,
 }
 
 impl ClientCertVerifier for PeerClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -444,7 +552,7 @@ pub fn expiry_of(certificate: &CertificateDer<'_>) -> Option<i64> {
 }
 
 /// A certificate's subject public key.
-fn key_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, TlsError> {
+pub(crate) fn key_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, TlsError> {
     let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|_| TlsError::NoIdentity)?;
     Ok(parsed.subject_public_key_info().to_vec())
 }

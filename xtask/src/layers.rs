@@ -7,7 +7,7 @@
 const LAYERS: [(&str, &str); 2] = [
     (
         "node/src/",
-        "main lib cli process edge server admin context frontend deliverer rebalance services delivery \
+        "main lib cli process edge arbiter server admin context roster frontend deliverer rebalance services delivery \
          accounts cluster volume sandbox integrations budgets pool telemetry time seeded_bugs",
     ),
     ("mail/account/src/", "lib inspect access owner virtual_mailbox handle reader api snapshot"),

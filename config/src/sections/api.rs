@@ -22,7 +22,8 @@ section! {
         name: String = String::new(),
         /// At least 8 characters, or "file:PATH" or "env:NAME".
         token: Option<SecretText> = None,
-        /// "read" allows only GET, and "admin" allows every request.
+        /// "read" allows only GET, and "admin" allows every request. "helpdesk" may look users up, see their recent
+        /// activity, end sessions, revoke app passwords and bring mail back.
         scope: ApiScope = ApiScope::Read,
     }
 }

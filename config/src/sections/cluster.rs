@@ -30,6 +30,10 @@ section! {
         /// The Raft voters of this site. With at most one entry, the node runs an embedded single-node Raft.
         /// A new site forms automatically once a majority of its members is up.
         member: Tables<Member> = Tables::default(),
+        /// Set by `roost init` and `roost join`. A full node then takes its members and peer sites from the site's
+        /// roster, and does not start without it. An edge or an arbiter asks the full nodes for the members and for
+        /// new certificates, and keeps both in node.state_dir.
+        joined: bool = false,
         /// Certificates for connections between nodes, required with more than one member. If they are unset,
         /// a single node generates its own once, under node.state_dir.
         tls: ClusterTls = ClusterTls::default(),
@@ -43,6 +47,8 @@ section! {
         id: u8 = 0,
         /// The address at which this node reaches the member's `listen.peer`.
         peer: String = String::new(),
+        /// Whether the member's `node.role` is "arbiter".
+        arbiter: bool = false,
     }
 }
 
@@ -51,6 +57,9 @@ section! {
     ClusterTls requires [] {
         /// The CA that signs node certificates.
         ca: Option<PathBuf> = None,
+        /// The CA's private key, as `roost init` or `roost cluster pki init` makes it. A full node needs it for
+        /// `roost invite`, and issues its own certificate with it if none is set.
+        ca_key: Option<PathBuf> = None,
         /// This node's certificate.
         certificate: Option<PathBuf> = None,
         /// This node's private key.
@@ -61,8 +70,23 @@ section! {
     }
 }
 
+impl Config {
+    /// Whether other machines can reach this node, and it has the key of a CA to admit them with.
+    pub fn can_invite(&self) -> bool {
+        let tls = &self.cluster.tls;
+        self.is_full_node()
+            && self.listen.peer.is_some()
+            && (tls.ca_key.is_some() || tls.certificate.is_none())
+    }
+
+    /// Whether the site has several members, or can get them while this node runs.
+    pub fn is_cluster(&self) -> bool {
+        self.cluster.member.len() > 1 || self.can_invite()
+    }
+}
+
 pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
-    let Cluster { site, lease, frozen_read_max, groups, member, tls } = &config.cluster;
+    let Cluster { site, lease, frozen_read_max, groups, member, joined, tls } = &config.cluster;
     if !is_label(site) {
         reader.complain_at("cluster.site", "a name must consist of 1 to 63 letters, digits, - and _");
     }
@@ -84,6 +108,13 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         if !is_host_and_port(&entry.peer) {
             reader.complain_at(&format!("{path}.peer"), "write a host and port such as \"10.0.0.1:7001\"");
         }
+
+        let is_own = entry.id == config.node.id && !config.is_edge();
+        if is_own && entry.arbiter == config.is_full_node() {
+            let advice =
+                "this is the node's own entry; write arbiter = true if and only if node.role is \"arbiter\"";
+            reader.complain_at(&format!("{path}.arbiter"), advice);
+        }
     }
 
     if !member.is_empty() && !config.is_edge() && !ids.contains(&config.node.id) {
@@ -93,16 +124,15 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         );
     }
 
-    check_key_pair(tls.certificate.as_deref(), tls.key.as_deref(), "cluster.tls", reader);
-    if tls.certificate.is_some() && tls.ca.is_none() {
-        reader.complain_at("cluster.tls.certificate", "write the ca = \"...\" that signed it too");
+    if member.iter().filter(|entry| entry.arbiter).count() > 1 {
+        reader.complain_at("cluster.member", "a site has at most one arbiter");
     }
-    if tls.ca.is_some() && tls.certificate.is_none() && tls.key.is_none() {
-        reader.complain_at("cluster.tls.ca", "write this node's certificate = \"...\" and key = \"...\" too");
+    if *joined && config.is_full_node() && !config.can_invite() {
+        reader
+            .complain_at("cluster.joined", "a node that has joined needs listen.peer and cluster.tls.ca_key");
     }
-    if tls.revoked.is_some() && tls.ca.is_none() {
-        reader.complain_at("cluster.tls.revoked", "write the ca = \"...\" that signed them too");
-    }
+
+    check_certificates(tls, reader);
 
     if member.len() > 1 && !config.is_edge() {
         if tls.ca.is_none() {
@@ -116,5 +146,21 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
                 "the other members need to connect to this node; set its address and port",
             );
         }
+    }
+}
+
+fn check_certificates(tls: &ClusterTls, reader: &mut Reader<'_>) {
+    check_key_pair(tls.certificate.as_deref(), tls.key.as_deref(), "cluster.tls", reader);
+    if tls.certificate.is_some() && tls.ca.is_none() {
+        reader.complain_at("cluster.tls.certificate", "write the ca = \"...\" that signed it too");
+    }
+    if tls.ca.is_some() && tls.certificate.is_none() && tls.key.is_none() && tls.ca_key.is_none() {
+        reader.complain_at("cluster.tls.ca", "write this node's certificate = \"...\" and key = \"...\" too");
+    }
+    if tls.revoked.is_some() && tls.ca.is_none() {
+        reader.complain_at("cluster.tls.revoked", "write the ca = \"...\" that signed them too");
+    }
+    if tls.ca_key.is_some() && tls.ca.is_none() {
+        reader.complain_at("cluster.tls.ca_key", "write the ca = \"...\" that it belongs to too");
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::section::section;
-use crate::value::{LogFormat, LogLevel};
+use crate::value::{LogFormat, LogLevel, Size};
 
 section! {
     /// `[log]`
@@ -14,5 +14,8 @@ section! {
         format: LogFormat = LogFormat::Text,
         /// The audit log, as JSON lines. The default is audit.jsonl in node.state_dir.
         audit: Option<PathBuf> = None,
+        /// Space in node.state_dir for the recent logins, deliveries, moves and expunges that `roost activity`
+        /// shows. "0" records nothing.
+        activity: Size = Size::mebibytes(64),
     }
 }

@@ -14,19 +14,24 @@ const WEIGHT_MAX: u16 = 1000;
 
 /// An edge would ignore these keys, and many of them restrict access.
 const NOT_ON_EDGES: &str = "mail dict replication quota lmtp sieve search events retention acl lua api.tokens \
-    backup log.audit listen.lmtp listen.sasl listen.quota_policy listen.peer auth.passdb auth.userdb auth.master_separator \
+    backup log.audit log.activity cluster.tls.ca_key listen.lmtp listen.sasl listen.quota_policy listen.peer auth.passdb auth.userdb auth.master_separator \
     auth.failure_delay auth.failure_delay_max auth.failure_forgive limits.connections_per_user limits.message_size \
     limits.user_searches limits.user_memory limits.user_read_rate limits.mailboxes limits.imap_idle_timeout \
     limits.account_memory limits.pop3_idle_timeout limits.managesieve_idle_timeout quirks.pop3_uidl_format \
     quirks.imap_separator quirks.imap_below_inbox quirks.pop3_lock quirks.imap_workarounds quirks.pop3_workarounds";
+
+/// An arbiter serves no mail and no users.
+const NOT_ON_ARBITERS: &str = "mail auth dict quota lmtp sieve search events retention acl lua api.tokens backup limits \
+    quirks log.audit log.activity cluster.tls.ca_key replication.site replication.accounts replication.standby \
+    listen.imap listen.imaps listen.pop3 listen.pop3s listen.lmtp listen.managesieve listen.sasl listen.quota_policy";
 
 section! {
     /// `[node]`
     Node requires [] {
         /// ID of this node, 1 to 255, unique within the site.
         id: u8 = 1,
-        /// "full", or "edge" for a node that only terminates TLS, runs logins and proxies sessions to the
-        /// nodes in cluster.member.
+        /// "full"; "edge" for a node that only terminates TLS, runs logins and proxies sessions to the nodes in
+        /// cluster.member; or "arbiter" for a node that only votes.
         role: NodeRole = NodeRole::Full,
         /// Name shown in logs and to other nodes. Defaults to the site name followed by the node ID.
         name: Option<String> = None,
@@ -53,6 +58,11 @@ section! {
 impl Config {
     pub fn is_edge(&self) -> bool {
         self.node.role == NodeRole::Edge
+    }
+
+    /// Whether the node has the mail volume and the users.
+    pub fn is_full_node(&self) -> bool {
+        self.node.role == NodeRole::Full
     }
 }
 
@@ -83,8 +93,25 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         reader.complain_at("node.state_dir", advice);
     }
 
-    if config.is_edge() {
-        edge(config, reader);
+    match node.role {
+        NodeRole::Full => {}
+        NodeRole::Edge => edge(config, reader),
+        NodeRole::Arbiter => arbiter(config, reader),
+    }
+}
+
+fn arbiter(config: &Config, reader: &mut Reader<'_>) {
+    for key in NOT_ON_ARBITERS.split(' ') {
+        if reader.has(key) {
+            reader.complain_at(key, format!("an arbiter does not use {key}; set it on the full nodes"));
+        }
+    }
+
+    if config.cluster.member.iter().all(|member| member.arbiter) {
+        reader.complain_at(
+            "node.role",
+            "an arbiter needs the site's full nodes and itself in [[cluster.member]]",
+        );
     }
 }
 

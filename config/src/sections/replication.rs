@@ -31,14 +31,15 @@ section! {
 
 section! {
     /// `[[replication.site]]`
-    ReplicationSite requires ["name", "slot", "peers"] {
+    ReplicationSite requires ["name", "slot"] {
         /// The peer's `cluster.site`.
         name: String = String::new(),
         /// The peer's `replication.slot`.
         slot: u8 = 0,
         /// The CA that signs the peer's node certificates. Defaults to cluster.tls.ca.
         ca: Option<PathBuf> = None,
-        /// The `listen.peer` addresses of the peer's nodes.
+        /// The `listen.peer` addresses of the peer's nodes. A site that has joined by a token needs neither these
+        /// nor a CA.
         peers: Vec<String> = Vec::new(),
         /// Replication mode, which decides whether acknowledgements wait for this peer: "async",
         /// "semi-prefer", "semi-require" or "standby".
@@ -82,7 +83,7 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
 
     let sites = &config.replication.site.0;
     if sites.is_empty() {
-        if config.replication.standby {
+        if config.replication.standby && !config.can_invite() {
             reader.complain_at(
                 "replication.standby",
                 "a standby needs at least one peer site; add a [[replication.site]]",
@@ -95,7 +96,7 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         reader
             .complain_at("listen.peer", "peer sites need to connect to this node; set its address and port");
     }
-    if config.cluster.tls.ca.is_none() {
+    if config.cluster.tls.ca.is_none() && sites.iter().any(|site| !site.peers.is_empty()) {
         let advice = "sites check each other's certificates: make them with `roost cluster pki`, and name them in \
                       [cluster.tls]";
         reader.complain_at("replication.site", advice);
@@ -117,7 +118,7 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
             reader.complain_at(&key("slot"), advice);
         }
 
-        if site.peers.is_empty() {
+        if site.peers.is_empty() && !config.can_invite() {
             reader.complain_at(&key("peers"), "write the listen.peer of the other site's nodes");
         }
         let is_waited_for = matches!(site.mode, ReplicationMode::SemiPrefer | ReplicationMode::SemiRequire);

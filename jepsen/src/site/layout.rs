@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use testkit::process::chown_to_server;
 use testkit::roost::{TOKEN, create_ca, issue_certificate, run_as};
@@ -40,6 +41,9 @@ pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options, mail_keys: &
     for node in nodes {
         let site = letter(node.site).to_string();
         issue_certificate(&roost_binary()?, &dir.join("pki"), &site, node.number.into(), node.address())?;
+        if is_arbiter(node, options) {
+            issue_arbiter_certificate(dir, node)?;
+        }
     }
     for path in [dir.to_owned(), dir.join("users")] {
         chown_to_server(&path)?;
@@ -49,10 +53,51 @@ pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options, mail_keys: &
         chown_to_server(&mail(dir, site))?;
     }
     for node in nodes {
-        fs::write(node.config(), config(dir, node, nodes, options, mail_keys)?)?;
+        let text = if is_arbiter(node, options) {
+            arbiter_config(dir, node, nodes, options)
+        } else {
+            config(dir, node, nodes, options, mail_keys)?
+        };
+        fs::write(node.config(), text)?;
         chown_to_server(&node.config())?;
     }
     Ok(())
+}
+
+pub(super) fn is_arbiter(node: &Node, options: &Options) -> bool {
+    options.arbiter && node.number == options.nodes
+}
+
+fn issue_arbiter_certificate(dir: &Path, node: &Node) -> anyhow::Result<()> {
+    let pki = dir.join("pki");
+    let id = node.number.to_string();
+    let mut issue = Command::new(roost_binary()?);
+    issue.args(["cluster", "pki", "issue", "--arbiter", "--site", "a", "--node", &id]).arg(&pki);
+    anyhow::ensure!(issue.output()?.status.success(), "cannot issue the arbiter's certificate");
+
+    ["pem", "key"].iter().try_for_each(|kind| chown_to_server(&pki.join(format!("a-arbiter-{id}.{kind}"))))
+}
+
+fn arbiter_config(dir: &Path, node: &Node, nodes: &[&Node], options: &Options) -> String {
+    format!(
+        "[node]\nid = {id}\nrole = \"arbiter\"\nstate_dir = \"{state}\"\n{run_as}\n\
+         [listen]\nadmin_http = [\"{address}:{HTTP}\"]\npeer = \"{address}:{PEER}\"\n\n\
+         [metrics]\ntoken = \"{TOKEN}\"\n\n[cluster]\nlease = \"{lease}s\"\n\n\
+         [cluster.tls]\nca = \"{here}/pki/ca.pem\"\ncertificate = \"{here}/pki/a-arbiter-{id}.pem\"\n\
+         key = \"{here}/pki/a-arbiter-{id}.key\"\n\n{members}",
+        id = node.number,
+        state = node.state().display(),
+        run_as = run_as(),
+        address = node.address(),
+        lease = options.lease,
+        here = dir.display(),
+        members = voters(node.site, nodes, options),
+    )
+}
+
+/// The arbiter's entry is the last one.
+fn voters(site: HostNumber, nodes: &[&Node], options: &Options) -> String {
+    members(site, nodes) + if options.arbiter { "arbiter = true\n" } else { "" }
 }
 
 fn config(
@@ -80,7 +125,7 @@ fn config(
         drain = super::node::DRAIN.as_secs(),
         state = node.state().display(),
         socket = node.socket().display(),
-        members = members(node.site, nodes),
+        members = voters(node.site, nodes, options),
         others = replication_config(dir, node.site, nodes, *sites),
     ))
 }

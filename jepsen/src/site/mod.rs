@@ -131,6 +131,9 @@ pub struct Options {
     /// Connect the IMAP and POP3 clients through edges
     #[arg(long)]
     pub edges: bool,
+    /// Make the last node an arbiter, which only votes
+    #[arg(long, conflicts_with_all = ["edges", "sites"])]
+    pub arbiter: bool,
     /// Make each partition of the sites two-way and this long, regardless of the seed; requires
     /// `--nemeses apart`
     #[arg(long, value_name = "SECONDS")]
@@ -172,6 +175,7 @@ impl Options {
             format: MAILDIR.to_owned(),
             encrypt: false,
             edges: false,
+            arbiter: false,
             apart: None,
             paged: false,
             keep: false,
@@ -279,8 +283,9 @@ impl Site {
             .filter(|_| options.edges)
             .map(|node| layout::start_edge(dir.path(), node, &nodes))
             .collect::<anyhow::Result<Vec<_>>>()?;
+        let serving = nodes.iter().filter(|node| !layout::is_arbiter(node, options));
         let arena = SiteClients::new(
-            nodes.iter().enumerate().map(|(at, node)| NodeEndpoints::of(node, edges.get(at))).collect(),
+            serving.enumerate().map(|(at, node)| NodeEndpoints::of(node, edges.get(at))).collect(),
             options.accounts,
             recorder,
         );

@@ -26,6 +26,11 @@ fn a_site_behind_edges_loses_nothing() -> anyhow::Result<()> {
 }
 
 #[test]
+fn two_nodes_and_an_arbiter_lose_nothing() -> anyhow::Result<()> {
+    run_site(60, &["--arbiter", "--nemeses", "kill,cut,one-way,stop,bounce,kill-all,rolling"])
+}
+
+#[test]
 fn two_sites_converge_after_a_partition_and_lose_nothing() -> anyhow::Result<()> {
     run_site(45, &["--sites", "2", "--nemeses", TWO_SITE_NEMESES])
 }

@@ -14,7 +14,6 @@ use super::map::BucketStatus;
 use super::{GrantError, Locking, RequestSequence, SessionLease, unexpected};
 use crate::clock::boottime;
 use crate::command::{Answer, Bucket, Command, GrantScope, GrantedRange, NodeId, SessionId};
-use crate::peer::message::LEVEL_GIVE_AWAY;
 use crate::raft::machine::AffectedBuckets;
 use crate::server::{NoAnswer, PROPOSE_MAX, Voter};
 
@@ -190,11 +189,6 @@ impl Locking {
                 Err(unexpected(&other).into())
             }
         }
-    }
-
-    /// Whether [`Self::give_away`] may be called: all nodes of the site are up and support the command.
-    pub async fn may_give_away(&self) -> bool {
-        self.0.voter.all_support(LEVEL_GIVE_AWAY).await
     }
 
     /// Transfers the listed buckets to another node in bulk, skipping any that this session does not hold.

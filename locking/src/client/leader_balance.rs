@@ -69,9 +69,9 @@ impl Locking {
 }
 
 impl Inner {
-    /// Starts the balancing task if the site has several nodes and several groups.
+    /// Starts the balancing task if the site can have several nodes, and has several groups.
     pub(super) fn start_leader_balancing(self: &Arc<Self>, rest: Duration) {
-        if self.members.len() > 1 && self.bucket_groups().next().is_some() {
+        if self.lease_tracker.is_some() && self.bucket_groups().next().is_some() {
             self.tasks.lock().push(tokio::spawn(run(Arc::downgrade(self), rest)));
         }
     }

@@ -54,6 +54,8 @@ pub struct NodeStatus {
     /// The node's peer address. Empty if unknown.
     pub address: String,
     pub role: Role,
+    /// An arbiter has no session and takes no calls other than those of this crate.
+    pub is_arbiter: bool,
     /// The node's live session.
     pub session: Option<SessionId>,
     /// Number of buckets that the live session owns.
@@ -205,7 +207,8 @@ impl Locking {
     pub fn nodes(&self) -> Vec<NodeStatus> {
         let group = self.0.voter.status();
         let mut nodes = self.0.voter.addresses();
-        nodes.extend(self.0.members.iter().map(|(node, address)| (*node, address.clone())));
+        let known = self.0.members.lock().clone();
+        nodes.extend(known.addresses);
         nodes.entry(self.0.node.0).or_default();
 
         let mut held: BTreeMap<SessionId, u32> = BTreeMap::new();
@@ -236,6 +239,7 @@ impl Locking {
                         id: NodeId(*node),
                         address: address.clone(),
                         role,
+                        is_arbiter: known.arbiter == Some(*node),
                         session: session.map(|(id, _)| id),
                         buckets: session.map_or(0, |(id, _)| held.get(&id).copied().unwrap_or(0)),
                         draining: state.draining.contains(&NodeId(*node)),

@@ -112,6 +112,23 @@ impl Options {
             frozen_read_max: Duration::ZERO,
         }
     }
+
+    pub(crate) fn into_voter_options(self) -> VoterOptions {
+        VoterOptions {
+            copy: self.local_copy.then(|| self.state_dir.join("applied")),
+            state_dir: self.state_dir,
+            fs: self.fs,
+            log: self.log,
+            node_id: self.node_id,
+            site: self.site,
+            incarnation_floor: self.incarnation_floor,
+            lease: self.lease,
+            groups: self.groups,
+            peers: self.peers,
+            ballast: self.ballast,
+            may_reinitialize: self.may_reinitialize,
+        }
+    }
 }
 
 /// Why a bucket was not granted.
@@ -160,8 +177,7 @@ struct Inner {
     shards: Vec<GroupClient>,
     node: NodeId,
     site: u8,
-    /// The configured voters with their addresses.
-    members: BTreeMap<u8, String>,
+    members: Mutex<KnownMembers>,
     incarnation: u32,
     length: LeaseLength,
     session_lease: Arc<Mutex<SessionLease>>,
@@ -183,6 +199,13 @@ struct Inner {
     /// This node's share of the buckets, relative to the weights of the other nodes.
     weight: watch::Sender<u16>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
+}
+
+/// The members that the caller has named. The Raft membership can have more, or fewer.
+#[derive(Clone, Default)]
+struct KnownMembers {
+    addresses: BTreeMap<u8, String>,
+    arbiter: Option<u8>,
 }
 
 struct RequestSequence {
@@ -215,27 +238,13 @@ impl Locking {
     /// In a multi-node site, this returns once a majority is up. The `PeerHandler` in the options must be served in
     /// the meantime.
     pub async fn start(options: Options) -> Result<Self, StartError> {
-        let members = options.peers.as_ref().map(|site| site.members.clone()).unwrap_or_default();
         let weight = options.weight;
         let frozen_read_max = options.frozen_read_max;
         let leaders_rest = options.leaders_rest;
-        let voters = VoterOptions {
-            copy: options.local_copy.then(|| options.state_dir.join("applied")),
-            state_dir: options.state_dir,
-            fs: options.fs,
-            log: options.log,
-            node_id: options.node_id,
-            site: options.site,
-            incarnation_floor: options.incarnation_floor,
-            lease: options.lease,
-            groups: options.groups,
-            peers: options.peers,
-            ballast: options.ballast,
-            may_reinitialize: options.may_reinitialize,
-        };
+        let voters = options.into_voter_options();
 
         let voter = Arc::new(Voter::start(voters.clone()).await?);
-        match Self::start_on(&voter, &voters, members, weight, frozen_read_max).await {
+        match Self::start_on(&voter, &voters, weight, frozen_read_max).await {
             Ok(locking) => {
                 locking.0.start_leader_balancing(leaders_rest);
                 Ok(locking)
@@ -250,7 +259,6 @@ impl Locking {
     async fn start_on(
         voter: &Arc<Voter>,
         options: &VoterOptions,
-        members: BTreeMap<u8, String>,
         weight: u16,
         frozen_read_max: Duration,
     ) -> Result<Self, StartError> {
@@ -281,13 +289,17 @@ impl Locking {
         let start = |(place, keeper)| GroupClient::start(place, keeper, &holdings, &session_lease, &counters);
         let shards: Vec<GroupClient> = keepers.into_iter().enumerate().map(start).collect();
 
+        let members = options
+            .peers
+            .as_ref()
+            .map(|site| KnownMembers { addresses: site.members.clone(), arbiter: site.arbiter });
         let (map, following) = map::watch_versions(voter, &shards);
         let config = voter.reader().read(|state| state.config);
         let inner = Arc::new(Inner {
             voter: Arc::clone(voter),
             shards,
             node,
-            members,
+            members: Mutex::new(members.unwrap_or_default()),
             site: options.site,
             incarnation: config.map_or(0, |config| config.incarnation),
             length: options.lease,
@@ -353,6 +365,14 @@ impl Locking {
     /// Whether the lease is valid. Must be checked before answering a read (L-LE1).
     pub fn may_read(&self) -> bool {
         self.0.session_lease.lock().lease.may_read(boottime())
+    }
+
+    /// Replaces what [`SitePeers`] said about the members. It does not change who votes.
+    pub fn set_members(&self, addresses: BTreeMap<u8, String>, arbiter: Option<u8>) {
+        for (node, address) in &addresses {
+            self.0.voter.set_address(*node, address);
+        }
+        *self.0.members.lock() = KnownMembers { addresses, arbiter };
     }
 
     /// Applies a membership [`MemberChange`]. May be called on any node.

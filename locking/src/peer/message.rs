@@ -54,8 +54,6 @@ pub enum Kind {
 /// A new command is proposed only while all members report that they support it, because an older member
 /// could not get past that log entry.
 pub(crate) const PROTOCOL_LEVEL: u32 = LEVEL_WEIGH;
-/// First level that supports `GiveAway`.
-pub(crate) const LEVEL_GIVE_AWAY: u32 = 1;
 /// First level that supports `Weigh` and snapshots with weights.
 pub(crate) const LEVEL_WEIGH: u32 = 2;
 

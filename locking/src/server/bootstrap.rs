@@ -225,6 +225,10 @@ impl JoiningNode<'_> {
                 self.voters, here.voters
             ));
         }
+        // Without the volume, it cannot know whether the site is new.
+        if self.options.is_arbiter() {
+            return BootstrapStep::WaitFor("the full nodes to found the site".to_owned());
+        }
         if self.options.incarnation_floor > 0 {
             return BootstrapStep::WaitFor(
                 "the other members: the volume was served before, so this node's disk is new or \

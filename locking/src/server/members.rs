@@ -178,7 +178,7 @@ impl VoterCore {
         if node == self.node {
             // A leader that removed itself would have its messages refused halfway. The next leader removes
             // it instead.
-            let Some(heir) = self.alive(&left).first().copied() else {
+            let Some(heir) = self.heirs(&left).first().copied() else {
                 return Ok(Err("no other live voter can become the leader".to_owned()));
             };
             return match self.transfer_leadership(node_of(heir)).await {
@@ -230,6 +230,16 @@ impl VoterCore {
         of.iter().copied().filter(|id| *id == self.id || heard.get(id).copied().unwrap_or(false)).collect()
     }
 
+    /// The listed voters that should lead next: those with a session, or else all that are alive. An arbiter has no
+    /// session, and neither has a node that is stopping.
+    fn heirs(&self, of: &[RaftId]) -> Vec<RaftId> {
+        let alive = self.alive(of);
+        let serves =
+            |id: &RaftId| self.nodes.read(|state| state.live_session_of(NodeId(node_of(*id))).is_some());
+        let serving: Vec<RaftId> = alive.iter().copied().filter(serves).collect();
+        if serving.is_empty() { alive } else { serving }
+    }
+
     /// Whether a majority of these voters is alive. Waits briefly, because a new leader may not have heard
     /// from all of them yet.
     async fn is_quorum_alive(&self, of: &[RaftId]) -> bool {
@@ -260,7 +270,7 @@ impl VoterCore {
             return;
         }
         let others: Vec<RaftId> = self.roles().0.into_iter().filter(|id| *id != self.id).collect();
-        let alive = self.alive(&others);
+        let alive = self.heirs(&others);
         // Vary the successor by group to spread the load.
         if let Some(heir) = alive.get(usize::from(self.group) % alive.len().max(1))
             && let Err(why) = self.transfer_leadership(node_of(*heir)).await

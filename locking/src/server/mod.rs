@@ -80,6 +80,8 @@ const WARN_EVERY: Duration = Duration::from_secs(30);
 pub struct SitePeers {
     /// The configured voters and their addresses, including this node.
     pub members: BTreeMap<u8, String>,
+    /// The member that only votes.
+    pub arbiter: Option<u8>,
     pub peers: Arc<dyn Peers>,
     /// Receives the peers' messages. Must be served before the voter starts.
     pub handler: Arc<PeerHandler>,
@@ -117,6 +119,10 @@ impl VoterOptions {
             voters.push(self.node_id);
         }
         voters
+    }
+
+    fn is_arbiter(&self) -> bool {
+        self.peers.as_ref().is_some_and(|site| site.arbiter == Some(self.node_id))
     }
 
     fn disk(&self) -> disk::Disk {
@@ -522,6 +528,15 @@ impl Voter {
     /// Queries all members and returns whether each supports protocol level `level`.
     pub(crate) async fn all_support(&self, level: u32) -> bool {
         self.core.all_support(level).await
+    }
+
+    /// Whether another member's voter answers now.
+    pub async fn is_answering(&self, node: u8) -> bool {
+        self.core.hello(node).await.is_ok()
+    }
+
+    pub(crate) fn set_address(&self, node: u8, address: &str) {
+        self.core.peers.set_address(node, address);
     }
 
     /// Whether this node believes that it is the leader.

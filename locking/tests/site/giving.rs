@@ -122,7 +122,6 @@ async fn bulk_transfer(groups: u16) {
     assert_eq!((surplus.limit, surplus.receivers.len()), (BUCKETS - BUCKETS.div_ceil(3), 2));
     cluster.node(3).change(MemberChange::Drain { node: 1 }).await.expect("drained");
     eventually("the node is draining", || owner.surplus().filter(|surplus| surplus.limit > BUCKETS)).await;
-    assert!(owner.may_give_away().await);
     let wanted: Vec<u16> = (0..2000).collect();
     let entries = || owner.voters().into_iter().filter_map(|voter| voter.status().last_applied).sum::<u64>();
     let before = entries();
@@ -141,9 +140,10 @@ async fn bulk_transfer(groups: u16) {
     drain(&next, 3000, Some(3)).await;
     assert_eq!(owner.give_away(vec![3000, 5], NodeId(2)).await.expect("answered").len(), 0);
     assert!(owner.held(3000).is_some() && owner.held(5).is_none());
-    // A node that is down might run a version without bulk transfers.
+    // A node that is down does not hold the transfer up.
     cluster.kill(3).await;
-    assert!(!owner.may_give_away().await);
+    while owner.give_away(vec![4000], NodeId(2)).await.is_err() {}
+    wait_until_held(&next, 4000).await;
     cluster.shutdown().await;
 }
 

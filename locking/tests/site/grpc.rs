@@ -79,7 +79,12 @@ async fn three_nodes_form_a_site_over_sockets_and_survive_their_leader() {
             let mut options = Options::new("/state".into(), disk, node, 1, 0);
             options.local_copy = false;
             let (members, peers) = sockets.peers(node);
-            options.peers = Some(SitePeers { members, peers, handler: Arc::clone(&sockets.handlers[&node]) });
+            options.peers = Some(SitePeers {
+                arbiter: None,
+                members,
+                peers,
+                handler: Arc::clone(&sockets.handlers[&node]),
+            });
             tokio::spawn(Locking::start(options))
         })
         .into();
@@ -127,6 +132,7 @@ async fn the_peer_handler_refuses_malformed_and_premature_messages() {
     options.local_copy = false;
     let (members, unused) = sockets.peers(2);
     options.peers = Some(SitePeers {
+        arbiter: None,
         members: members.into_iter().filter(|(node, _)| *node == 2).collect(),
         peers: unused,
         handler: Arc::clone(handler),

@@ -84,7 +84,7 @@ impl Cluster {
         options.ballast = self.ballast;
         options.frozen_read_max = self.frozen_read_max;
         options.lease = LeaseLength::new(self.lease).expect("a length");
-        options.peers = Some(SitePeers { members: self.members.clone(), peers, handler });
+        options.peers = Some(SitePeers { arbiter: None, members: self.members.clone(), peers, handler });
         options
     }
 

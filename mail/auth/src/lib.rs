@@ -9,6 +9,7 @@
 //! - Login attempts do not reveal whether an account exists (RFC 5802 §9).
 
 pub mod app_password;
+pub mod attempts;
 pub mod authenticator;
 pub mod mechanism;
 pub mod passdb;

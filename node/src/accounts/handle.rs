@@ -12,6 +12,7 @@ use replication::host::Replica;
 use tokio::sync::watch;
 
 use super::Account;
+use crate::accounts::observers::removals::PendingRemoval;
 
 impl Account {
     pub fn replica(self: &Arc<Self>) -> Arc<dyn Replica> {
@@ -38,7 +39,12 @@ impl AccountHandle for Account {
     }
 
     async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
-        Self::request(self, request).await
+        let removal = PendingRemoval::of(self, &request);
+        let response = Self::request(self, request).await;
+        if let Some(removal) = removal {
+            removal.by("command", None, None).record(&response);
+        }
+        response
     }
 }
 

@@ -122,6 +122,10 @@ impl Witness for RaftWitness {
             return Ok(());
         }
 
+        if !crate::volume::claim::is_confirmed() {
+            return Err(WitnessError::Unknown);
+        }
+
         let answer = self.locking.submit(self.record(account, epoch, witnessed)?).wait();
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded_bugs::has(crate::seeded_bugs::Bug::EpochCheck)

@@ -9,9 +9,10 @@ use serde::Serialize;
 use super::cluster::status::{GetClusterStatus, OwnStatus};
 use super::routing::{AskError, NodeReply};
 use super::{AdminContext, AdminError, SiteOperation};
-use crate::context::NodeContext;
 use crate::context::report::NodeReport;
-use crate::context::verdict::{HealthLevel, SiteHealth};
+use crate::context::verdict::{HealthFinding, HealthLevel, SiteHealth};
+use crate::context::{NodeContext, settings};
+use crate::roster::messages::describe;
 use crate::time;
 
 const SCRAPE_WAIT: Duration = Duration::from_millis(500);
@@ -26,9 +27,20 @@ impl SiteOperation for CheckSite {
 
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
         let running = &context.running;
-        let (own, others) = tokio::join!(running.report(), context.ask_other_nodes(self));
+        let (mut own, others, arbiter, differences) = tokio::join!(
+            running.report(),
+            context.ask_other_nodes(self),
+            context.ask_arbiter(),
+            compare_with_peers(running),
+        );
+        own.findings.extend(differences);
 
         let mut reports = BTreeMap::from([(running.config.node.id, Ok(own))]);
+        if let Some(NodeReply { node, result }) = arbiter {
+            let name = format!("{}{node}", running.config.cluster.site);
+            let report = result.map(|()| NodeReport { name, ..NodeReport::default() });
+            reports.insert(node, report.map_err(|why| why.to_string()));
+        }
         for NodeReply { node, mut result } in others {
             if let Err(AskError::Declined(_)) = result {
                 result = report_from_status(context, node).await;
@@ -43,6 +55,23 @@ impl SiteOperation for CheckSite {
         }
         Ok(health)
     }
+}
+
+/// A finding for each reachable peer site that differs in a setting that must agree.
+async fn compare_with_peers(running: &NodeContext) -> Vec<HealthFinding> {
+    let mut peers = running.roster.peer_sites();
+    peers.retain(|peer| running.replicator.links().any(|(site, is_up, _)| site == peer.name && is_up));
+
+    let compare = |peer: config::ReplicationSite| async move {
+        let theirs = describe(&running.node_tls, &peer.name, &peer.peers).await?;
+        let keys = settings::differing(&settings::for_site(&running.config, &peer), &theirs.settings)?;
+        Some(HealthFinding::new(
+            HealthLevel::Degraded,
+            format!("sites {} and {} differ in {keys}", running.config.cluster.site, peer.name),
+            "Write the same at both sites, and restart the nodes that you change.",
+        ))
+    };
+    futures::future::join_all(peers.into_iter().map(compare)).await.into_iter().flatten().collect()
 }
 
 /// For a node whose release has no `roost check`.

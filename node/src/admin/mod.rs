@@ -11,6 +11,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod acl;
+pub(crate) mod activity;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 mod context;
@@ -20,6 +21,7 @@ pub(crate) mod doveadm;
 mod error;
 pub(crate) mod health;
 pub(crate) mod holds;
+pub(crate) mod invite;
 pub(crate) mod listing;
 pub(crate) mod login;
 pub(crate) mod losses;

@@ -110,13 +110,22 @@ impl AdminContext {
         }
 
         let mut asked = Vec::new();
-        for member in self.running.locking.nodes() {
+        for member in self.running.locking.nodes().into_iter().filter(|member| !member.is_arbiter) {
             let node = member.id.0;
             if node != self.running.config.node.id && self.running.services.router.channel(node).is_some() {
                 asked.push(async move { NodeReply { node, result: self.ask_node(node, operation).await } });
             }
         }
         futures::future::join_all(asked).await
+    }
+
+    /// Finds out whether the site's arbiter, if it has one, is up. It takes no operations.
+    pub(crate) async fn ask_arbiter(&self) -> Option<NodeReply<()>> {
+        let locking = &self.running.locking;
+        let node = locking.nodes().into_iter().find(|member| member.is_arbiter)?.id.0;
+        let is_up = locking.voter().is_answering(node).await;
+        let result = if is_up { Ok(()) } else { Err(AskError::Failed("it cannot be reached".to_owned())) };
+        Some(NodeReply { node, result })
     }
 }
 

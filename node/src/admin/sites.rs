@@ -172,7 +172,7 @@ impl RoleChange {
             NewRole::Serving => ReplicationStatus::of_this_node(running, None),
             NewRole::Standby => GetReplicationStatus::default().run(context).await?,
         };
-        let others = running.config.replication.site.iter().map(|site| status.summary(&site.name)).collect();
+        let others = running.roster.peer_sites().iter().map(|site| status.summary(&site.name)).collect();
 
         let serves = role == NewRole::Serving;
         if !self.dry_run {
@@ -236,7 +236,7 @@ impl PauseState {
             context.running.services.threads.run_command(pause).await?.map_err(AdminError::try_again)?;
         if !is_known {
             return Err(AdminError::usage(format!(
-                "there is no site {} among [[replication.site]]",
+                "there is no site {} among [[replication.site]] and the sites that have joined",
                 self.site
             )));
         }

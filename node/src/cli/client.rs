@@ -110,9 +110,9 @@ pub(super) fn socket(globals: &Globals) -> Result<PathBuf, AdminError> {
     }
     let file = globals.config_file();
     match load_config(&file) {
-        Ok(config) if config.is_edge() => Err(AdminError::new(
+        Ok(config) if !config.is_full_node() => Err(AdminError::new(
             ErrorKind::Config,
-            "an edge takes no commands: name a full node with --config FILE",
+            format!("an {} takes no commands: name a full node with --config FILE", config.node.role.name()),
         )),
         Ok(config) => Ok(config.node.admin_socket),
         Err(errors) => Err(AdminError::new(

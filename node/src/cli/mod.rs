@@ -1,8 +1,8 @@
 //! The `roost` command line: argument definitions and dispatch.
 //!
 //! Most commands run inside a node. The client sends the arguments over the admin socket, and the node parses
-//! them with the same definitions. `demo`, `serve`, `doctor`, `config check|show`, `cluster pki|rebuild`,
-//! `backup extract`, `rehearse`, `pw`, `completions` and `man` need no running node.
+//! them with the same definitions. `demo`, `serve`, `init`, `join`, `doctor`, `config check|show`,
+//! `cluster pki|rebuild|recover`, `backup extract`, `rehearse`, `pw`, `completions` and `man` need no running node.
 //!
 //! Invariants:
 //! - Every command exits with one of the codes in [`exit`]. Errors go to standard error.
@@ -27,6 +27,7 @@ mod prompt;
 #[cfg(test)]
 mod reference;
 pub(crate) mod select_users;
+mod setup;
 mod table;
 pub(crate) mod target;
 
@@ -38,6 +39,7 @@ use clap::error::ErrorKind::{DisplayHelp, DisplayVersion};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use crate::admin::{AdminError, ErrorKind};
+use crate::server::rebuild_cluster::Purpose;
 use exit::Exit;
 
 pub(crate) use crate::time::format::rfc5322;
@@ -96,6 +98,9 @@ impl Globals {
 pub(crate) enum Command {
     /// Run a demo cluster on loopback with two users and sample mail
     Demo(demo::DemoArgs),
+    Init(setup::init::InitArgs),
+    Invite(commands::invite::InviteArgs),
+    Join(setup::join::JoinArgs),
     /// Run a node
     Serve(commands::serve::ServeArgs),
     /// Check, print or reload a configuration
@@ -116,6 +121,7 @@ pub(crate) enum Command {
     Dict(commands::dict::DictCommand),
     /// List live sessions
     Who(commands::who::WhoArgs),
+    Activity(commands::activity::ActivityArgs),
     /// Disconnect a user's sessions
     Kick(commands::kick::KickArgs),
     /// List and change mailboxes
@@ -241,6 +247,8 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
     let outcome = match cli.command {
         Command::Demo(args) => demo::run(&args, cli.globals.json),
+        Command::Init(args) => setup::init::run(&args, &cli.globals),
+        Command::Join(args) => setup::join::run(&args, &cli.globals),
         Command::Serve(args) => commands::serve::run(&args, &cli.globals),
         Command::Config(commands::config::ConfigCommand::Check(args)) => {
             commands::config::check(&args, &cli.globals)
@@ -264,7 +272,10 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
             commands::cluster::pki::run(&command, cli.globals.json)
         }
         Command::Cluster(commands::cluster::ClusterCommand::Rebuild) => {
-            commands::cluster::rebuild::run(&cli.globals, cli.globals.json)
+            commands::cluster::rebuild::run(&cli.globals, Purpose::Rebuild)
+        }
+        Command::Cluster(commands::cluster::ClusterCommand::Recover(_)) => {
+            commands::cluster::rebuild::run(&cli.globals, Purpose::Recover)
         }
         Command::Check => Ok(commands::check::for_monitoring(
             client::run(&Command::Check, &cli.globals, words),
@@ -275,6 +286,8 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Auth(_)
         | Command::Dict(_)
         | Command::Password(_)
+        | Command::Invite(_)
+        | Command::Activity(_)
         | Command::Who(_)
         | Command::Kick(_)
         | Command::Mailbox(_)
@@ -323,6 +336,8 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
             commands::auth::lookup(context, &args).await
         }
         Command::Password(command) => commands::password::run(context, command).await,
+        Command::Invite(args) => commands::invite::run(context, args).await,
+        Command::Activity(args) => commands::activity::run(context, args).await,
         Command::Who(args) => commands::who::run(context, &args).await,
         Command::Auth(commands::auth::AuthCommand::Flush) => commands::auth::flush(context).await,
         Command::Dict(command) => commands::dict::run(context, command).await,
@@ -365,6 +380,8 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         Command::Cluster(command) => commands::cluster::run(context, command).await,
         Command::Replication(command) => commands::replication::run(context, command).await,
         Command::Demo(_)
+        | Command::Init(_)
+        | Command::Join(_)
         | Command::Serve(_)
         | Command::Config(
             commands::config::ConfigCommand::Check(_)

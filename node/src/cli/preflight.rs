@@ -16,8 +16,9 @@ use crate::delivery::global_scripts::GlobalScripts;
 use crate::delivery::run_scripts;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
+use crate::roster::{follower, store};
 use crate::server::{
-    databases, options, peer_listener, privileges, search_options, sockets, storage_options,
+    databases, follow_roster, options, peer_listener, privileges, search_options, sockets, storage_options,
 };
 
 /// The longest path of a UNIX socket on Linux.
@@ -52,8 +53,8 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     // When started as root, the node creates these directories if they are missing and changes their owner if
     // they are empty.
     let mut directories = vec![("node.state_dir", &config.node.state_dir), ("mail.root", &config.mail.root)];
-    directories.retain(|(_, path)| match fs.read_dir(path) {
-        _ if config.is_edge() => false,
+    directories.retain(|(key, path)| match fs.read_dir(path) {
+        _ if config.is_edge() || (*key == "mail.root" && !config.is_full_node()) => false,
         Ok(entries) => !entries.is_empty() || !privileges::is_root(),
         Err(error) => !error.is_not_found(),
     });
@@ -77,6 +78,8 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     if config.cluster.tls.certificate.is_some() {
         report.record_error("cluster.tls: ", peer_listener::tls(config, &fs, &keys).map(drop));
     }
+
+    report.check_votes(config, &keys);
 
     report.record_error("", GlobalScripts::read(&config.sieve, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", run_scripts::options(config).map(drop));
@@ -106,6 +109,27 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
 impl PreflightReport {
     fn record_error(&mut self, prefix: &str, outcome: anyhow::Result<()>) {
         self.errors.extend(outcome.err().map(|error| format!("{prefix}{error:#}")));
+    }
+
+    /// The members of a site that has a roster are those in it.
+    fn check_votes(&mut self, file: &Config, keys: &KeyFiles) {
+        let fs = Arc::new(DiskFs::new());
+        let has_roster = file.can_invite() && fs.exists(&store::directory(&file.mail.root)).unwrap_or(false);
+        let config = if has_roster || (file.is_full_node() && file.cluster.tls.ca_key.is_some()) {
+            match follow_roster::open(file.clone(), fs, keys) {
+                Ok(roster) => roster.config(),
+                Err(error) => return self.errors.push(format!("{error:#}")),
+            }
+        } else {
+            follower::with_known_members(file.clone())
+        };
+
+        if config.cluster.member.len() == 2 && !config.is_edge() {
+            self.warnings.push(
+                "two members have no spare vote: the loss of either stops the site. Add an arbiter or a third node"
+                    .to_owned(),
+            );
+        }
     }
 
     fn check_path(&mut self, key: &str, path: &Path, kind: EntryKind, needed: AccessFlags) {

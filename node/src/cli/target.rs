@@ -82,6 +82,9 @@ impl Command {
             Self::Replication(ReplicationCommand::Conflicts(args)) => CommandTarget::User(&args.user),
             Self::Replication(ReplicationCommand::Home(args)) => args.target(),
             Self::Demo(_)
+            | Self::Init(_)
+            | Self::Invite(_)
+            | Self::Join(_)
             | Self::Serve(_)
             | Self::Config(_)
             | Self::Doctor(_)
@@ -92,6 +95,7 @@ impl Command {
             | Self::Dict(_)
             | Self::Deliver(_)
             | Self::Who(_)
+            | Self::Activity(_)
             | Self::Kick(_)
             | Self::Check
             | Self::Stats(_)
@@ -102,7 +106,8 @@ impl Command {
                 | ReplicationCommand::Pause(_)
                 | ReplicationCommand::Resume(_)
                 | ReplicationCommand::Promote(_)
-                | ReplicationCommand::Demote(_),
+                | ReplicationCommand::Demote(_)
+                | ReplicationCommand::Remove(_),
             )
             | Self::Completions(_)
             | Self::Man(_) => CommandTarget::NoAccount,
@@ -112,15 +117,18 @@ impl Command {
     /// Whether the receiving node fans this command out to the site's other nodes.
     pub(crate) fn fans_out(&self) -> bool {
         match self {
-            Self::Who(_) | Self::Check | Self::Kick(_) => true,
+            Self::Who(_) | Self::Activity(_) | Self::Check | Self::Kick(_) => true,
             Self::Replication(command) => {
-                use ReplicationCommand::{Conflicts, Home, Retry};
-                !matches!(command, Retry(_) | Conflicts(_) | Home(_))
+                use ReplicationCommand::{Conflicts, Home, Remove, Retry};
+                !matches!(command, Retry(_) | Conflicts(_) | Home(_) | Remove(_))
             }
             Self::Backup(command) => command.is_share(),
             Self::Auth(command) => matches!(command, super::commands::auth::AuthCommand::Flush),
             Self::Cluster(command) => matches!(command, cluster::ClusterCommand::Status),
             Self::Demo(_)
+            | Self::Init(_)
+            | Self::Invite(_)
+            | Self::Join(_)
             | Self::Serve(_)
             | Self::Config(_)
             | Self::Doctor(_)

@@ -121,8 +121,6 @@ pub fn any_account(bucket: u16) -> AccountId {
 pub enum HandoverError {
     #[error("this node does not support handovers")]
     Unsupported,
-    #[error("some nodes of the site are down or run another version")]
-    SiteNotReady,
     #[error("client commands are still running")]
     CommandsRunning,
     #[error("account changes are still in progress")]

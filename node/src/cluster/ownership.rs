@@ -237,11 +237,6 @@ impl OwnershipMap for BucketOwners {
         to: NodeId,
     ) -> BoxFuture<'static, Result<BTreeSet<u16>, HandoverError>> {
         let locking = self.locking.clone();
-        Box::pin(async move {
-            if !locking.may_give_away().await {
-                return Err(HandoverError::SiteNotReady);
-            }
-            locking.give_away(buckets, to).await.map_err(HandoverError::from)
-        })
+        Box::pin(async move { Ok(locking.give_away(buckets, to).await?) })
     }
 }

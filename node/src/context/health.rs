@@ -104,6 +104,11 @@ impl NodeContext {
             metrics.volume_available.get_or_create(&label).set(wide(volume.available_bytes));
             metrics.volume_size.get_or_create(&label).set(wide(volume.total_bytes));
         }
+        for removed in
+            self.roster.current().iter().flat_map(|roster| &roster.sites).filter(|site| site.is_removed)
+        {
+            metrics.site_up.remove(&[("site", removed.name.clone())]);
+        }
         for (site, is_up, _) in self.replicator.links() {
             metrics.site_up.get_or_create(&[("site", site.to_owned())]).set(is_up.into());
         }
@@ -146,6 +151,9 @@ fn describe_node(node: &NodeStatus) -> String {
         Role::Learner => "learns",
         Role::Outside => "takes no part",
     };
+    if node.is_arbiter {
+        return format!("{role} as an arbiter ({})", node.address);
+    }
     let session = if node.session.is_some() { "has a session" } else { "has no session" };
     let draining = if node.draining { ", is being emptied" } else { "" };
     let address = if node.address.is_empty() { String::new() } else { format!(" ({})", node.address) };

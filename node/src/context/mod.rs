@@ -6,6 +6,7 @@ mod bucket_probe;
 pub mod health;
 mod link_report;
 pub mod report;
+pub(crate) mod settings;
 pub mod tokens;
 pub mod verdict;
 
@@ -19,6 +20,8 @@ use replication::replicator::Replicator;
 use rpc::tls::NodeTls;
 
 use crate::frontend::key_files::KeyFiles;
+use crate::roster::store::RosterStore;
+use crate::roster::{Roster, RosterRefusal};
 use crate::services::Services;
 use crate::telemetry::metrics::Metrics;
 use crate::volume::monitor::VolumeMonitor;
@@ -27,7 +30,9 @@ use report::Monitoring;
 /// The shared state of a running node.
 pub struct NodeContext {
     pub name: String,
+    /// With the members and peer sites of the node's start. `roster` has the present ones.
     pub config: Config,
+    pub roster: Arc<RosterStore>,
     pub config_file: PathBuf,
     pub metrics: Arc<Metrics>,
     pub services: Arc<Services>,
@@ -42,4 +47,23 @@ pub struct NodeContext {
     pub balances: bool,
     pub started_unix_s: i64,
     pub monitoring: Monitoring,
+}
+
+impl NodeContext {
+    pub(crate) async fn refresh_roster(&self) -> Result<(), RosterRefusal> {
+        let roster = Arc::clone(&self.roster);
+        let refreshed = self.services.threads.run_for_site(move || roster.refresh()).await;
+        let refreshed = refreshed.map_err(|why| RosterRefusal::Unavailable(why.to_string()))?;
+        refreshed.map_err(|error| RosterRefusal::Unavailable(format!("{error:#}")))
+    }
+
+    /// See [`RosterStore::change`].
+    pub(crate) async fn change_roster<T: Send + 'static>(
+        &self,
+        edit: impl Fn(&mut Roster) -> Result<T, RosterRefusal> + Send + 'static,
+    ) -> Result<T, RosterRefusal> {
+        let roster = Arc::clone(&self.roster);
+        let changed = self.services.threads.run_for_site(move || roster.change(edit)).await;
+        changed.map_err(|why| RosterRefusal::Unavailable(why.to_string()))?
+    }
 }

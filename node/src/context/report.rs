@@ -26,6 +26,7 @@ pub(crate) const SAMPLE_S: u64 = 5;
 pub(crate) const SAMPLES: usize = 120;
 /// Replication is late when it is this far behind.
 pub(crate) const LAG_S_MAX: f64 = 60.0;
+const ARBITER: &str = "arbiter";
 const ACCOUNTS_MAX: usize = 20;
 /// A silent edge is reported for this long.
 const REMEMBER_S: i64 = 900;
@@ -86,6 +87,16 @@ pub struct NodeReport {
     pub accounts: Vec<(String, String)>,
     /// The latest sample comes first.
     pub history: VecDeque<HealthSample>,
+    /// A digest of each setting that the nodes of a site must share.
+    pub settings: BTreeMap<String, String>,
+    /// Whether the node learns of members and sites that join by a token.
+    pub follows_roster: bool,
+}
+
+impl NodeReport {
+    pub(crate) fn is_arbiter(&self) -> bool {
+        self.role == ARBITER
+    }
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -290,6 +301,8 @@ impl NodeContext {
             edges,
             accounts,
             history,
+            settings: super::settings::for_nodes(&self.roster.config()),
+            follows_roster: self.roster.ca.is_some(),
             ..NodeReport::default()
         }
     }
@@ -301,6 +314,7 @@ impl NodeContext {
             let reply = replies.remove(&node.id.0)?;
             let role = match node.role {
                 Role::Outside if id != self.config.node.id => return None,
+                Role::Leader | Role::Voter if node.is_arbiter => ARBITER,
                 _ if node.draining => "drained",
                 Role::Leader => "leader",
                 Role::Voter => "voter",
@@ -336,7 +350,7 @@ pub(crate) async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bo
             node.monitoring.observe(format!("site {site}"), is_up);
             lag_seconds = lag.max(lag_seconds);
         }
-        for other in node.locking.nodes() {
+        for other in node.locking.nodes().into_iter().filter(|other| !other.is_arbiter) {
             node.monitoring.observe(format!("node {}", other.id.0), other.session.is_some());
         }
 

@@ -17,6 +17,8 @@ pub(crate) const CERTIFICATE_DAYS_MIN: i64 = 14;
 pub(crate) const FREE_PERCENT_MIN: u64 = 5;
 pub(crate) const SKEW_S_MAX: u64 = 60;
 pub(crate) const SET_CLOCKS: &str = "Synchronize the clocks, for example with chrony.";
+const NO_SPARE_VOTE: &str =
+    "The loss of either node would stop the site: add a vote with `roost invite arbiter`.";
 pub(crate) const EDGE_SILENCE_S_MAX: i64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -78,6 +80,7 @@ impl SiteHealth {
         find_risks(&nodes, now_s, &mut add);
         find_missing_evidence(&nodes, &mut add);
         problems.extend(nodes.iter().flat_map(|node| node.findings.iter().cloned()));
+        problems.extend(differing_settings(&nodes));
 
         let mut reasons = BTreeSet::new();
         problems.sort_by_key(|problem| problem.status);
@@ -86,7 +89,7 @@ impl SiteHealth {
         let verdict = problems.first().cloned().unwrap_or(HealthFinding {
             status: HealthLevel::Well,
             reason,
-            next_step: "Nothing to do.".to_owned(),
+            next_step: if voters(&nodes).count() == 2 { NO_SPARE_VOTE } else { "Nothing to do." }.to_owned(),
         });
         Self { verdict, problems, nodes }
     }
@@ -125,25 +128,48 @@ pub(crate) fn since(unix_s: i64) -> String {
     format!("since {} UTC", format::text(unix_s))
 }
 
+fn voters(nodes: &[NodeReport]) -> impl Iterator<Item = &NodeReport> {
+    nodes.iter().filter(|node| node.role != "learner")
+}
+
+fn differing_settings(nodes: &[NodeReport]) -> Vec<HealthFinding> {
+    let mut reporting = nodes.iter().filter(|node| !node.settings.is_empty());
+    let Some(first) = reporting.next() else { return Vec::new() };
+    let finding = |other: &NodeReport| {
+        let keys = super::settings::differing(&first.settings, &other.settings)?;
+        Some(HealthFinding::new(
+            HealthLevel::Degraded,
+            format!("nodes {} and {} differ in {keys}", first.name, other.name),
+            "Write the same on all nodes of the site, and restart those that you change.",
+        ))
+    };
+    reporting.filter_map(finding).collect()
+}
+
 fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel, String, &str)) {
-    let voters = || nodes.iter().filter(|node| node.role != "learner");
-    let all = voters().count();
-    let up = voters().filter(|node| node.down_since.is_none()).count();
+    let all = voters(nodes).count();
+    let up = voters(nodes).filter(|node| node.down_since.is_none()).count();
     if up * 2 <= all {
         add(
             HealthLevel::Failing,
             format!("only {up} of {all} nodes can be reached from here, so no mail is accepted"),
-            "Start the other nodes, or repair the network between them.",
+            "Start the other nodes, or repair the network between them. If they are gone for good, stop this node and \
+             run `roost cluster recover`.",
         );
     }
 
-    let level = if nodes.iter().all(|node| node.failure.is_some()) {
+    let level = if nodes.iter().all(|node| node.failure.is_some() || node.is_arbiter()) {
         HealthLevel::Failing
     } else {
         HealthLevel::Degraded
     };
-    for NodeReport { name, failure, down_since, .. } in nodes {
+    for node @ NodeReport { name, failure, down_since, .. } in nodes {
         match (down_since, failure) {
+            (Some(time), _) if node.is_arbiter() => add(
+                HealthLevel::Degraded,
+                format!("the arbiter {name} is down {}", since(*time)),
+                "Start it, or check its network. Until then the site has one vote less to spare.",
+            ),
             (Some(time), _) => add(
                 HealthLevel::Degraded,
                 format!("node {name} is down {}", since(*time)),
@@ -245,7 +271,7 @@ fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel
 
 fn find_missing_evidence(nodes: &[NodeReport], add: &mut impl FnMut(HealthLevel, String, &str)) {
     let peers: Vec<&str> = links(nodes).map(|link| link.site.as_str()).collect();
-    for node in nodes.iter().filter(|node| node.failure.is_none()) {
+    for node in nodes.iter().filter(|node| node.failure.is_none() && !node.is_arbiter()) {
         let name = &node.name;
         if !node.can_store {
             add(

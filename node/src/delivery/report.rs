@@ -1,4 +1,4 @@
-//! The log line of one delivery to one recipient: where the message was stored, and what Sieve did with it.
+//! The log line and the activity record of one delivery to one recipient: where the message was stored, and what Sieve did with it.
 //!
 //! Invariants
 //! - Of the message, only the `Message-ID` field is logged. The reason of a `reject` is not, because a script can quote the message in it.
@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use session::Envelope;
 
 use super::DeliveryError;
+use crate::telemetry::activity::{Activity, ActivityKind};
 
 /// Collects the steps of a delivery as they are completed.
 #[derive(Default)]
@@ -34,7 +35,15 @@ impl DeliveryReport {
         let mailbox = joined(self.mailboxes);
         let sieve = joined(self.actions);
         let (from, message_id) = envelope.map(|envelope| (&*envelope.sender, &*envelope.message_id)).unzip();
+        let activity = Activity {
+            mailbox: mailbox.clone(),
+            sieve: sieve.clone(),
+            from: from.map(str::to_owned),
+            message_id: message_id.filter(|id| !id.is_empty()).map(str::to_owned),
+            ..Activity::new(ActivityKind::Delivery, user)
+        };
         let Err(why) = outcome else {
+            activity.record();
             return tracing::info!(user, from, message_id, mailbox, sieve, "message delivered");
         };
 
@@ -42,6 +51,9 @@ impl DeliveryReport {
         let reply = format!("{} {}", reply.code, reply.enhanced);
         let why = if let DeliveryError::Refused(why) = why { Some(why.to_string()) } else { None };
         tracing::info!(user, from, message_id, mailbox, sieve, reply, why, "message refused");
+
+        let why = why.map_or_else(|| reply.clone(), |why| format!("{reply} {why}"));
+        Activity { kind: ActivityKind::DeliveryRefused, why: Some(why), ..activity }.record();
     }
 }
 

@@ -1,6 +1,6 @@
 //! A process with `node.role = "edge"`. It terminates TLS, runs the protocols up to the login, and relays the rest.
 //!
-//! An edge has no mail volume, user database, vote or state. Its certificate only lets it submit credentials.
+//! An edge has no mail volume, user database or vote. Its certificate only lets it submit credentials.
 
 mod link;
 mod nodes;
@@ -18,6 +18,7 @@ use axum::routing::get;
 use config::Config;
 use nfs_compat::{DiskFs, Fs};
 use replication::standby::Standby;
+use rpc::tls::NodeTls;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
@@ -25,6 +26,7 @@ use crate::frontend::edge_protocol::EdgeStatus;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{self, ListenerContext};
 use crate::frontend::{protocols, tls};
+use crate::roster::follower;
 use crate::server::shutdown::DRAIN_POLL_INTERVAL;
 use crate::server::sockets::Sockets;
 use crate::server::{Misconfigured, http, load_config, options, peer_listener};
@@ -36,6 +38,12 @@ struct Edge {
     certificates: Arc<tls::Resolver>,
     /// `auth.mechanisms`, if the operator has changed it. It further restricts what the full nodes offer.
     mechanisms: Option<Vec<&'static str>>,
+}
+
+/// The members and the certificates in use.
+struct FollowedSite {
+    config: Config,
+    tls: NodeTls,
 }
 
 pub(crate) async fn serve(
@@ -76,7 +84,7 @@ pub(crate) async fn serve(
         nodes: nodes::FullNodes::default(),
         certificates,
     });
-    edge.follow_nodes(&config, &keys).map_err(Misconfigured::of)?;
+    let mut site = edge.follow_nodes(config.clone(), &keys).map_err(Misconfigured::of)?;
 
     let routes = http::access::guard(edge.routes(), Arc::new(http::access::load_tokens(&config, &keys)?));
     for address in http::listen(sockets.http, &routes, config.api.tls.then_some(&acceptor), &stopping)? {
@@ -105,7 +113,11 @@ pub(crate) async fn serve(
                 tracing::info!(node = %name, site = %config.cluster.site, role = "edge", "ready");
                 let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
             }
-            _ = hangup.recv() => edge.reload(&config_file, &keys),
+            _ = hangup.recv() => edge.reload(&config_file, &keys, &mut site),
+            () = follower::next_change(&site.config, &site.tls) => match edge.follow_nodes(site.config.clone(), &keys) {
+                Ok(changed) => site = changed,
+                Err(error) => tracing::error!("the site's changes are not applied: {error:#}"),
+            },
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
         }
@@ -121,16 +133,19 @@ pub(crate) async fn serve(
 }
 
 impl Edge {
-    fn follow_nodes(self: &Arc<Self>, config: &Config, keys: &KeyFiles) -> Result<()> {
-        nodes::follow(self, &peer_listener::tls(config, &DiskFs::new(), keys)?, &config.cluster.member)
+    fn follow_nodes(self: &Arc<Self>, config: Config, keys: &KeyFiles) -> Result<FollowedSite> {
+        let config = follower::with_known_members(config);
+        let tls = peer_listener::tls(&config, &DiskFs::new(), keys)?;
+        nodes::follow(self, &tls, &config.cluster.member)?;
+        Ok(FollowedSite { config, tls })
     }
 
-    fn reload(self: &Arc<Self>, config_file: &Path, keys: &KeyFiles) {
+    fn reload(self: &Arc<Self>, config_file: &Path, keys: &KeyFiles, site: &mut FollowedSite) {
         let config = load_config(config_file).map_err(|errors| anyhow!(errors.join("; ")));
         for file in config.iter().flat_map(|config| keys.stale(config)) {
             tracing::warn!("{file}");
         }
-        match config.and_then(|config| self.follow_nodes(&config, keys)) {
+        match config.and_then(|config| self.follow_nodes(config, keys)).map(|reloaded| *site = reloaded) {
             Ok(()) => tracing::info!(
                 "configuration reloaded: cluster.member and cluster.tls apply, and other keys need a restart"
             ),

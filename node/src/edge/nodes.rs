@@ -70,7 +70,7 @@ impl FullNodes {
 /// Uses these members for new logins. An earlier member is polled for as long as it has sessions.
 pub(super) fn follow(edge: &Arc<Edge>, tls: &NodeTls, members: &[config::Member]) -> anyhow::Result<()> {
     let mut all = Vec::new();
-    for member in members {
+    for member in members.iter().filter(|member| !member.arbiter) {
         let node = Arc::new(FullNode {
             id: member.id,
             dialer: EdgeDialer::new(tls, member.id, member.peer.clone())?,

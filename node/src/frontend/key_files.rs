@@ -43,11 +43,11 @@ impl std::fmt::Display for StaleFile {
     }
 }
 
-fn configured(config: &Config) -> BTreeSet<&PathBuf> {
+pub(crate) fn configured(config: &Config) -> BTreeSet<&PathBuf> {
     let tls = &config.tls;
     let cluster = &config.cluster.tls;
     // `cluster.tls.revoked` is left out, because an old copy of it would admit a revoked node.
-    [&tls.certificate, &tls.key, &cluster.ca, &cluster.certificate, &cluster.key]
+    [&tls.certificate, &tls.key, &cluster.ca, &cluster.ca_key, &cluster.certificate, &cluster.key]
         .into_iter()
         .chain(config.replication.site.iter().map(|site| &site.ca))
         .flatten()

@@ -134,7 +134,11 @@ fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
         line_bytes_max: bytes(config.limits.imap_line),
         literal_bytes_max: bytes(config.limits.imap_literal),
         login_failures_max: config.limits.login_attempts,
-        site: if config.replication.site.0.is_empty() { None } else { SiteId::new(config.replication.slot) },
+        site: if config.replication.site.is_empty() && !config.can_invite() {
+            None
+        } else {
+            SiteId::new(config.replication.slot)
+        },
         names: names(config),
         sharing: sharing(&config.acl),
         allows_anyone: config.acl.allow_anyone,

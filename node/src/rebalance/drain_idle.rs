@@ -8,7 +8,6 @@
 //! Invariants:
 //! - A bucket is transferred only if none of its accounts is in use or opening here. No account in it is opened
 //!   from before that check until the new owner is known.
-//! - If any node of the site is down or too old to support bulk transfers, buckets are moved individually.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

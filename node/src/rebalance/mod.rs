@@ -76,7 +76,7 @@ async fn run_round(balancer: &mut Balancer, locking: &Locking, metrics: &Metrics
     let members: Vec<BalancerNode> = locking
         .nodes()
         .iter()
-        .filter(|node| node.role != Role::Outside || node.session.is_some())
+        .filter(|node| !node.is_arbiter && (node.role != Role::Outside || node.session.is_some()))
         .map(|node| BalancerNode {
             node: node.id,
             live: node.session.is_some(),

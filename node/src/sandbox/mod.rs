@@ -36,7 +36,7 @@ impl Confinement {
             Some(false) => Self::Off,
             _ if probe.and_then(Ruleset::create).is_err() => Self::NoLandlock,
             // A user database or a command can name any directory, and existing installations rely on that.
-            None if !config.is_edge() && config.node.sandbox_paths.is_empty() => Self::AnyPath,
+            None if config.is_full_node() && config.node.sandbox_paths.is_empty() => Self::AnyPath,
             None | Some(true) => Self::ConfiguredPaths,
         }
     }

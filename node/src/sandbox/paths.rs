@@ -40,6 +40,7 @@ impl AllowedPaths {
             &tls.certificate,
             &tls.key,
             &peers.ca,
+            &peers.ca_key,
             &peers.certificate,
             &peers.key,
             &peers.revoked,
@@ -71,10 +72,12 @@ impl AllowedPaths {
             ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().filter_map(std::env::var_os).map(PathBuf::from),
         );
 
-        if !config.is_edge() {
+        if config.is_full_node() {
             paths.add_mail(config);
             paths.add_backups(config);
             paths.add_databases(config, read);
+        } else if config.cluster.joined || !config.is_edge() {
+            paths.writable.push(config.node.state_dir.clone());
         }
         Ok(paths)
     }

@@ -43,7 +43,7 @@ impl JoiningNode<'_> {
             tracing::info!(members = site.members.len(), "waiting for a majority of the site");
         }
 
-        let options = self.options(floor, peers)?;
+        let options = locking_options(config, self.fs, floor, peers)?;
         let locking = Locking::start(options).await.context("the coordination service cannot start")?;
         let claimed = async {
             if is_cluster {
@@ -64,32 +64,6 @@ impl JoiningNode<'_> {
                 Err(error)
             }
         }
-    }
-
-    fn options(&self, floor: u32, peers: Option<SitePeers>) -> Result<locking::Options> {
-        let config = self.config;
-        let directory = config.node.state_dir.join("raft");
-        self.fs.create_dir_all(&directory)?;
-
-        let mut options = locking::Options::new(
-            directory,
-            Arc::clone(self.fs),
-            config.node.id,
-            config.replication.slot,
-            floor,
-        );
-        options.weight = config.node.weight;
-        options.groups = config.cluster.groups;
-        options.lease =
-            locking::LeaseLength::new(config.cluster.lease).context("cluster.lease is out of bounds")?;
-        options.ballast = peers.is_some();
-        options.peers = peers;
-        options.frozen_read_max = config.cluster.frozen_read_max;
-        // On a shared volume only witnessed changes are committed, so lost Raft state must not be recreated
-        // automatically.
-        options.may_reinitialize =
-            volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private;
-        Ok(options)
     }
 
     /// Waits until the site's actual voters, who can differ from the configured ones, have confirmed the tree.
@@ -131,6 +105,30 @@ impl JoiningNode<'_> {
         startup_check::remember_served(fs, config, claim.tree_id())?;
         Ok(claim)
     }
+}
+
+pub(crate) fn locking_options(
+    config: &Config,
+    fs: &Arc<dyn Fs>,
+    floor: u32,
+    peers: Option<SitePeers>,
+) -> Result<locking::Options> {
+    let directory = config.node.state_dir.join("raft");
+    fs.create_dir_all(&directory)?;
+
+    let mut options =
+        locking::Options::new(directory, Arc::clone(fs), config.node.id, config.replication.slot, floor);
+    options.weight = config.node.weight;
+    options.groups = config.cluster.groups;
+    options.lease =
+        locking::LeaseLength::new(config.cluster.lease).context("cluster.lease is out of bounds")?;
+    options.ballast = peers.is_some();
+    options.peers = peers;
+    options.frozen_read_max = config.cluster.frozen_read_max;
+    // On a shared volume only witnessed changes are committed, so lost Raft state must not be recreated
+    // automatically.
+    options.may_reinitialize = config.is_full_node() && volume::kind(config)? == Volume::Private;
+    Ok(options)
 }
 
 fn voters(locking: &Locking) -> Vec<NodeStatus> {

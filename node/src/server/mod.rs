@@ -12,8 +12,10 @@ pub mod backup_options;
 pub mod cluster_log;
 pub mod databases;
 pub mod edge_service;
+mod enrolment;
+pub mod follow_roster;
 pub mod http;
-mod join_site;
+pub(crate) mod join_site;
 pub(crate) mod mark_restored;
 pub mod options;
 pub mod peer_listener;
@@ -25,6 +27,7 @@ mod replication_host;
 pub mod same_tree;
 pub mod search_options;
 pub mod share_volume;
+pub(crate) mod shared_settings;
 pub(crate) mod shutdown;
 pub mod sockets;
 pub mod startup;
@@ -79,6 +82,7 @@ use crate::integrations::hooks::Hooks;
 use crate::integrations::programs::Programs;
 use crate::pool::Pool;
 use crate::rebalance::{self, drain_idle, evacuate, handover};
+use crate::roster::store::RosterStore;
 use crate::server::peer_listener::PeerHandlers;
 use crate::server::sockets::{Sockets, StdListener};
 use crate::services::private_index::PrivateIndexes;
@@ -166,7 +170,7 @@ impl Ownership {
         }
         match self {
             Self::Supplied(owners) => owners,
-            Self::OfMembers if config.cluster.member.0.len() > 1 => BucketOwners::start(locking.clone()),
+            Self::OfMembers if config.is_cluster() => BucketOwners::start(locking.clone()),
             Self::OfMembers => Arc::new(SingleNodeOwnership::default()),
         }
     }
@@ -219,7 +223,11 @@ impl Node {
         let (end, ended) = watch::channel(false);
         let Sockets { protocols, http, peer: peers, admin, mount_stats, keys } = sockets;
         let keys = Arc::new(keys);
+        let roster = follow_roster::open(config, Arc::clone(&disk), &keys)?;
+        follow_roster::check_membership(&roster, &*disk)?;
+        let config = roster.config();
         let node_tls = peer_listener::tls(&config, &*disk, &keys)?;
+        roster.current().unwrap_or_default().trust_peers(&config, &node_tls)?;
         let certificates = options::tls(&config, &options::node_name(&config));
         let (acceptor, certificates) =
             tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
@@ -244,12 +252,12 @@ impl Node {
         let (locking, claim) = joining.join(ownership.site(&node_tls, &config, &handlers)).await?;
         replicator.load_refill_state()?;
 
-        let balances = matches!(ownership, Ownership::OfMembers) && config.cluster.member.0.len() > 1;
+        let balances = matches!(ownership, Ownership::OfMembers) && config.is_cluster();
         let router = Router::new(ownership.owners(&config, &locking), Some(channels), Arc::clone(&metrics));
         time::trusted::resume(&*fs, &config.node.state_dir);
         let pool = Arc::new(Pool::start("account", workers(&config))?);
         let running = Arc::new(assemble(
-            config,
+            (config, roster),
             config_file,
             metrics,
             fs,
@@ -310,7 +318,7 @@ fn delivery_filter(
 }
 
 fn assemble(
-    config: Config,
+    (config, roster): (Config, Arc<RosterStore>),
     config_file: PathBuf,
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
@@ -335,7 +343,7 @@ fn assemble(
         replicator: Arc::clone(&replicator),
         standby: Arc::new(Standby::new(&config, &fs)),
         node: config.node.id,
-        volume: volume::kind(&config.mail.root, config.cluster.member.0.len())?,
+        volume: volume::kind(&config)?,
         restored: volume::restored::RestoredTree::find(&*fs, &config.mail.root)?,
         witness: witness.clone(),
         epochs: witness,
@@ -397,6 +405,7 @@ fn assemble(
     Ok(NodeContext {
         name: options::node_name(&config),
         config,
+        roster,
         config_file,
         metrics,
         services: services.into_shared(),
@@ -435,7 +444,7 @@ fn listen(
     phases: &ShutdownPhases,
 ) -> Result<Vec<(String, SocketAddr)>> {
     let config = &running.config;
-    let ShutdownPhases { stopping, closing, ended } = phases;
+    let ShutdownPhases { stopping, closing, .. } = phases;
     let listeners = ListenerContext::new(
         config,
         &running.name,
@@ -477,10 +486,22 @@ fn listen(
     handlers.relay.open(receiving);
     handlers.edges.get_or_init(|| edge_service::EdgeService { node: Arc::clone(running), front });
     handlers.admin.open(Arc::clone(running));
+    let tree = Arc::clone(&handlers.tree);
+    handlers.enrolment.get_or_init(|| enrolment::EnrolmentService { node: Arc::clone(running), tree });
     handlers
         .replication
         .open(ChangeReceiver { replicator: Arc::downgrade(&running.replicator), host: running.clone() });
 
+    start_tasks(running, sockets.mount_stats, phases)?;
+    Ok(addresses)
+}
+
+fn start_tasks(
+    running: &Arc<NodeContext>,
+    mount_stats: Option<nfs_compat::traffic::MountStats>,
+    ShutdownPhases { stopping, ended, .. }: &ShutdownPhases,
+) -> Result<()> {
+    let config = &running.config;
     tokio::spawn(crate::services::lifecycle::run(
         Arc::clone(&running.services),
         running.locking.clone(),
@@ -520,7 +541,7 @@ fn listen(
         root: config.mail.root.clone(),
         spool: Arc::clone(&running.services.spool),
         ballast: Arc::new(Ballast::new(&config.mail.root, options::limits(config))),
-        mount_stats: sockets.mount_stats.map(Arc::new),
+        mount_stats: mount_stats.map(Arc::new),
     };
     tokio::spawn(monitor::run(Arc::clone(&running.volume), looker, ended.clone()));
     let registry = Arc::clone(&running.services.registry);
@@ -529,7 +550,10 @@ fn listen(
         registry,
     ));
     tokio::spawn(follow_addresses(running.locking.clone(), running.services.router.clone()));
-    Ok(addresses)
+    if config.can_invite() {
+        tokio::spawn(follow_roster::run(Arc::clone(running), ended.clone()));
+    }
+    Ok(())
 }
 
 /// Builds the server for sessions and deliveries proxied from other nodes.

@@ -3,8 +3,8 @@
 //! Invariants:
 //! - No data from a peer is read before its certificate is verified. A refused connection is logged with the
 //!   remedy, and repeats are suppressed.
-//! - A node without `[cluster.tls]` generates its own CA and certificate once, in `state_dir`. It can serve
-//!   alone but cannot talk to other nodes.
+//! - A node without `[cluster.tls]` generates its own CA and certificate once, in `state_dir`. Only the
+//!   machines that it invites know that CA.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,12 +13,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use config::Config;
+use config::{Config, NodeRole};
 use locking::peer::grpc;
 use nfs_compat::Fs;
 use nfs_compat::publish::publish_new;
 use parking_lot::Mutex;
-use rpc::peer::{self, Channels, HANDSHAKES_MAX, PeerStream, Routes};
+use rpc::peer::{self, Channels, HANDSHAKES_MAX, Incoming, PeerStream, Routes};
 use rpc::pki::{self, CertificateAndKey};
 use rpc::tls::{NodeTls, Pems};
 use rpc::{PeerIdentity, tunnel};
@@ -28,10 +28,12 @@ use tokio::task::JoinHandle;
 
 use super::admin::{CommandRunner, ForwardedCommandHandler};
 use super::edge_service::EdgeService;
+use super::enrolment::EnrolmentService;
 use super::same_tree::TreeCheck;
 use crate::cluster::router::unknown_node;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::proxy_server::ProxyHandler;
+use crate::roster::Roster;
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 
@@ -44,10 +46,32 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum connections that have completed the handshake and wait to be served.
 const WAITING_MAX: usize = 16;
+/// Maximum enrolment connections, which need no certificate.
+const ENROLLING_MAX: usize = 32;
 
 /// The identity that this node presents to its peers.
 pub fn identity(config: &Config) -> PeerIdentity {
-    PeerIdentity::new(&config.cluster.site, config.node.id, config.is_edge())
+    match config.node.role {
+        NodeRole::Arbiter => PeerIdentity::arbiter(&config.cluster.site, config.node.id),
+        NodeRole::Full | NodeRole::Edge => {
+            PeerIdentity::new(&config.cluster.site, config.node.id, config.is_edge())
+        }
+    }
+}
+
+/// The CA with which this node issues certificates: the configured one, or else one that it generates once.
+pub fn authority(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<CertificateAndKey> {
+    let tls = &config.cluster.tls;
+    let directory = config.node.state_dir.join(DIRECTORY);
+    let (certificate, key) = tls.ca.clone().zip(tls.ca_key.clone()).unwrap_or_else(|| paths(&directory, CA));
+    if tls.ca_key.is_none() && !fs.exists(&certificate)? {
+        fs.create_dir_all(&directory)?;
+        write(fs, &directory, CA, &pki::make_ca()?)?;
+    }
+
+    let ca = CertificateAndKey { certificate: read(fs, keys, &certificate)?, key: read(fs, keys, &key)? };
+    pki::issue(&ca, &identity(config), &[]).with_context(|| format!("the CA's key {}", key.display()))?;
+    Ok(ca)
 }
 
 /// Loads this node's certificate, from `[cluster.tls]` or generated locally, with the trusted CAs and
@@ -57,7 +81,7 @@ pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
     let tls = &config.cluster.tls;
     let files = match (&tls.ca, &tls.certificate, &tls.key) {
         (Some(ca), Some(certificate), Some(key)) => (ca.clone(), certificate.clone(), key.clone()),
-        (None, None, None) => generated_files(fs, &config.node.state_dir.join(DIRECTORY), &identity)?,
+        (_, None, None) => generated_files(config, fs, keys)?,
         _ => anyhow::bail!(
             "[cluster.tls] takes ca, certificate and key together; `roost cluster pki` makes them"
         ),
@@ -82,11 +106,18 @@ pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
 }
 
 /// Reloads the certificate files. Returns `None` if none are configured or they have not changed.
-pub fn renewed(config: &Config, fs: &dyn Fs, keys: &KeyFiles, in_use: &NodeTls) -> Result<Option<NodeTls>> {
-    if config.cluster.tls.certificate.is_none() {
+pub fn renewed(
+    config: &Config,
+    roster: &Roster,
+    fs: &dyn Fs,
+    keys: &KeyFiles,
+    in_use: &NodeTls,
+) -> Result<Option<NodeTls>> {
+    if config.cluster.tls.ca.is_none() {
         return Ok(None);
     }
     let renewed = tls(config, fs, keys)?;
+    roster.trust_peers(config, &renewed)?;
     let new = renewed.identity();
     let own = in_use.identity();
     anyhow::ensure!(
@@ -100,14 +131,22 @@ pub fn renewed(config: &Config, fs: &dyn Fs, keys: &KeyFiles, in_use: &NodeTls) 
 /// nodes. A dead node has lost its buckets by then, so a node that is still needed is alive and others may
 /// reach it.
 pub fn channels(tls: NodeTls, config: &Config) -> Channels {
-    let members = config.cluster.member.0.iter().map(|member| (member.id, member.peer.clone()));
-    Channels::new(tls, &config.cluster.site, members).tunnel_after(config.cluster.lease)
+    Channels::new(tls, &config.cluster.site, addresses(config)).tunnel_after(config.cluster.lease)
+}
+
+pub(super) fn addresses(config: &Config) -> BTreeMap<u8, String> {
+    config.cluster.member.iter().map(|member| (member.id, member.peer.clone())).collect()
+}
+
+pub(super) fn arbiter(config: &Config) -> Option<u8> {
+    config.cluster.member.iter().find(|member| member.arbiter).map(|member| member.id)
 }
 
 /// The RPC handlers at `listen.peer`. They accept calls during startup and reply that the node is not ready.
 pub struct PeerHandlers {
     pub relay: Arc<ProxyHandler>,
     pub edges: Arc<OnceLock<EdgeService>>,
+    pub(super) enrolment: Arc<OnceLock<EnrolmentService>>,
     pub admin: Arc<ForwardedCommandHandler>,
     pub coordination: Arc<locking::PeerHandler>,
     pub replication: Arc<replication::receive::ReplicationHandler>,
@@ -120,6 +159,7 @@ impl PeerHandlers {
         Self {
             relay: Arc::default(),
             edges: Arc::default(),
+            enrolment: Arc::default(),
             admin,
             coordination: Arc::default(),
             replication: Arc::default(),
@@ -155,16 +195,51 @@ impl PeerHandlers {
             channels: channels.clone(),
             metrics: Arc::clone(metrics),
             edges: Arc::clone(&self.edges),
+            enrolment: Arc::clone(&self.enrolment),
+            enrolling: Arc::new(Semaphore::new(ENROLLING_MAX)),
             refused: Arc::default(),
         };
-        let ended = ended.clone();
-        let serving = tokio::spawn(async move {
-            if let Err(error) = serve(listener, handshakes, routes, ended).await {
-                tracing::error!("no other node can reach this one: {error:#}");
-            }
-        });
-        Ok((address, serving))
+        Ok((address, spawn(listener, handshakes, routes, ended)))
     }
+}
+
+/// Serves only the coordination service, for an arbiter. Returns the listening address.
+pub(crate) fn serve_votes(
+    socket: std::net::TcpListener,
+    config: &Config,
+    tls: &NodeTls,
+    handler: Arc<locking::PeerHandler>,
+    ended: &watch::Receiver<bool>,
+) -> Result<SocketAddr> {
+    let listener = TcpListener::from_std(socket)?;
+    let address = listener.local_addr()?;
+
+    let site = &config.cluster.site;
+    let handshakes = PeerAcceptor {
+        tls: tls.clone(),
+        channels: Channels::new(tls.clone(), site, []),
+        metrics: Metrics::for_edge(),
+        edges: Arc::default(),
+        enrolment: Arc::default(),
+        enrolling: Arc::new(Semaphore::new(0)),
+        refused: Arc::default(),
+    };
+    spawn(listener, handshakes, Routes::new(grpc::service(site, config.node.id, handler)), ended);
+    Ok(address)
+}
+
+fn spawn(
+    listener: TcpListener,
+    handshakes: PeerAcceptor,
+    routes: Routes,
+    ended: &watch::Receiver<bool>,
+) -> JoinHandle<()> {
+    let ended = ended.clone();
+    tokio::spawn(async move {
+        if let Err(error) = serve(listener, handshakes, routes, ended).await {
+            tracing::error!("no other node can reach this one: {error:#}");
+        }
+    })
 }
 
 /// The coordination service's view of the other nodes, or `None` for a single node. It has its own channels,
@@ -174,44 +249,39 @@ pub fn site(
     config: &Config,
     handler: Arc<locking::PeerHandler>,
 ) -> Option<locking::SitePeers> {
-    let members: BTreeMap<u8, String> =
-        config.cluster.member.0.iter().map(|member| (member.id, member.peer.clone())).collect();
-    if members.len() < 2 {
+    if !config.is_cluster() {
         return None;
     }
 
+    let members = addresses(config);
     let mut others = members.clone();
     others.remove(&config.node.id);
-    let channels = Channels::new(tls.clone(), &config.cluster.site, others.clone());
+    let channels = Channels::new(tls.clone(), &config.cluster.site, others.clone()).admitting_arbiters();
     let dial = move |node: u8, address: &str| {
         channels.set_address(node, address.to_owned());
         channels.to(node).ok_or_else(|| unknown_node(node))
     };
     let peers = grpc::GrpcPeers::new(&config.cluster.site, config.node.id, others, Box::new(dial));
-    Some(locking::SitePeers { members, peers, handler })
+    Some(locking::SitePeers { members, arbiter: arbiter(config), peers, handler })
 }
 
-/// Returns the paths of the generated CA, certificate and key, creating them if needed. A renamed node gets a
-/// new certificate.
-fn generated_files(
-    fs: &dyn Fs,
-    directory: &Path,
-    identity: &PeerIdentity,
-) -> Result<(PathBuf, PathBuf, PathBuf)> {
-    fs.create_dir_all(directory)?;
-    let name = format!("{}-{}", identity.site, identity.node);
-    let (ca, ca_key) = paths(directory, CA);
-    let (certificate, key) = paths(directory, &name);
+/// Returns the paths of the CA, and of a certificate and key that are issued if needed. A renamed node gets new ones,
+/// and so does one with another CA.
+fn generated_files(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<(PathBuf, PathBuf, PathBuf)> {
+    let ca = authority(config, fs, keys)?;
+    let identity = identity(config);
+    let directory = config.node.state_dir.join(DIRECTORY);
 
-    if !fs.exists(&ca)? {
-        write(fs, directory, CA, &pki::make_ca()?)?;
+    let mut name = format!("{}-{}", identity.site, identity.node);
+    if config.cluster.tls.ca.is_some() {
+        name += &format!("-{}", hex::encode(&rpc::tls::fingerprint_of(&ca.certificate)?[..4]));
     }
+    let (certificate, key) = paths(&directory, &name);
     if !fs.exists(&certificate)? {
-        let keys = KeyFiles::default();
-        let ca = CertificateAndKey { certificate: read(fs, &keys, &ca)?, key: read(fs, &keys, &ca_key)? };
-        write(fs, directory, &name, &pki::issue(&ca, identity, &[])?)?;
+        fs.create_dir_all(&directory)?;
+        write(fs, &directory, &name, &pki::issue(&ca, &identity, &[])?)?;
     }
-    Ok((ca, certificate, key))
+    Ok((config.cluster.tls.ca.clone().unwrap_or_else(|| paths(&directory, CA).0), certificate, key))
 }
 
 fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {
@@ -301,6 +371,8 @@ async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, sender: &mpsc
 #[derive(Clone)]
 struct PeerAcceptor {
     edges: Arc<OnceLock<EdgeService>>,
+    enrolment: Arc<OnceLock<EnrolmentService>>,
+    enrolling: Arc<Semaphore>,
     tls: NodeTls,
     channels: Channels,
     metrics: Arc<Metrics>,
@@ -311,8 +383,17 @@ struct PeerAcceptor {
 impl PeerAcceptor {
     async fn handshake(&self, stream: TcpStream) -> Option<PeerStream> {
         let remote = stream.peer_addr().map_or_else(|_| "unknown".to_owned(), |remote| remote.to_string());
-        match peer::accept(&self.tls.acceptor(), stream).await {
-            Ok(stream) => {
+        match peer::accept(&self.tls, stream).await {
+            Ok(Incoming::Enrolment(connection)) => {
+                let service = self.enrolment.get()?.clone();
+                let permit = Arc::clone(&self.enrolling).try_acquire_owned().ok()?;
+                tokio::spawn(async move {
+                    service.serve(connection, remote).await;
+                    drop(permit);
+                });
+                None
+            }
+            Ok(Incoming::Peer(stream)) => {
                 tracing::debug!(%remote, peer = %stream.identity(), "another node has connected");
                 Some(stream)
             }

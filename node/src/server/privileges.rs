@@ -7,7 +7,9 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use config::Config;
 use nfs_compat::{DiskFs, Fs};
-use nix::unistd::{Gid, Group, Uid, User, chown, geteuid, initgroups, setgid, setgroups, setuid};
+use nix::unistd::{
+    Gid, Group, Uid, User, chown, getegid, geteuid, initgroups, setegid, seteuid, setgid, setgroups, setuid,
+};
 
 use super::Misconfigured;
 use crate::accounts::homes::owners;
@@ -86,6 +88,22 @@ pub fn become_node(
 impl RunAs {
     pub fn uid(self) -> u32 {
         self.uid.as_raw()
+    }
+
+    pub fn gid(self) -> u32 {
+        self.gid.as_raw()
+    }
+
+    /// Runs `work` as this user and then returns to root, because a file server may not trust root.
+    pub fn while_acting<T>(self, work: impl FnOnce() -> T) -> nix::Result<T> {
+        let group = getegid();
+        setegid(self.gid)?;
+        seteuid(self.uid)?;
+        let outcome = work();
+
+        seteuid(Uid::from_raw(0))?;
+        setegid(group)?;
+        Ok(outcome)
     }
 
     /// Makes this user the owner of a directory that is empty and owned by root, as a newly created one is.

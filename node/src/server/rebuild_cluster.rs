@@ -1,8 +1,9 @@
-//! Rebuilds the coordination service from the mail volume after all nodes have lost their Raft state.
+//! Rebuilds the coordination service from the mail volume after all nodes have lost their Raft state, or for one
+//! survivor after the majority is gone.
 //!
 //! Invariants:
-//! - A rebuild runs only while every node of the site is stopped and no previous coordination state exists
-//!   here.
+//! - A rebuild runs only while every node of the site is stopped. Only a recovery discards this node's
+//!   coordination state.
 //! - The volume's incarnation is raised before any journal is read, which fences any overlooked node.
 //! - An account's witness is the end of the longest valid chain in its journal. An unreadable journal is
 //!   reported, and on a shared volume its account stays closed instead of opening as empty.
@@ -12,22 +13,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use account::api::fencing::{HighWaterMarks, Volume, Witnessed};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use config::Config;
 use journal::{Mark, ReadError, read_tail};
 use locking::RebuiltState;
 use model::{AccountId, Epoch};
 use nfs_compat::lock::{DirectoryLock, LockMode};
 use nfs_compat::{DiskFs, Fs};
+use rpc::tls::NodeTls;
 
 use crate::accounts::homes::journal_scan::{self, PROGRESS_EVERY};
 use crate::accounts::homes::owners::FileOwners;
 use crate::accounts::witness;
-use crate::server::{peer_listener, privileges, sockets};
+use crate::frontend::key_files::KeyFiles;
+use crate::roster::Member;
+use crate::roster::store::RosterStore;
+use crate::server::{follow_roster, peer_listener, privileges, sockets};
 use crate::volume::{self, claim};
 
 /// Longer than a host caches the state of a network filesystem.
 const CACHE_EXPIRY_WAIT: Duration = Duration::from_secs(65);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// The members stay, and all begin with empty state directories.
+    Rebuild,
+    /// This node becomes the only member.
+    Recover,
+}
 
 /// The result of a rebuild.
 #[derive(Debug, Default)]
@@ -43,28 +56,43 @@ pub struct ClusterRebuildReport {
 }
 
 /// Runs the rebuild and passes progress messages to `report`.
-pub fn run(config: &Config, report: &mut dyn FnMut(String)) -> Result<ClusterRebuildReport> {
-    let run_as = privileges::run_as(config.node.run_as.as_deref())?;
-    sockets::prepare_directories(config, run_as)?;
-    privileges::become_node(config, run_as, || Ok(()))?;
-    let _lock = DirectoryLock::acquire(&config.node.state_dir).context("stop this node first")?;
+pub fn run(file: Config, purpose: Purpose, report: &mut dyn FnMut(String)) -> Result<ClusterRebuildReport> {
+    ensure!(file.is_full_node(), "run this on a full node: it needs the mail volume");
+    let run_as = privileges::run_as(file.node.run_as.as_deref())?;
+    sockets::prepare_directories(&file, run_as)?;
+    let keys = KeyFiles::copy(&file);
+    privileges::become_node(&file, run_as, || Ok(()))?;
+    let _lock = DirectoryLock::acquire(&file.node.state_dir).context("stop this node first")?;
+
     let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
+    let roster = follow_roster::open(file, Arc::clone(&fs), &keys)?;
+    let config = &roster.config();
     let root = &config.mail.root;
     let site = &config.cluster.site;
     let Some(block) = volume::read(&*fs, root, site)? else {
         bail!("{} was never served: start the nodes, there is nothing to rebuild", root.display());
     };
     let state_dir = config.node.state_dir.join("raft");
-    if let Some(what) = RebuiltState::check_existing_state(&fs, &state_dir)? {
+    if purpose == Purpose::Rebuild
+        && let Some(what) = RebuiltState::check_existing_state(&fs, &state_dir)?
+    {
         bail!(
-            "this node still has its coordination state ({what}): start it. Only if that state is \
-             lost or unusable on all nodes, move {} away and run this again",
+            "this node still has its coordination state ({what}): start it. If the other members are gone for good, \
+             run `roost cluster recover`. Only if that state is lost or unusable on all nodes, move {} away and run \
+             this again",
             state_dir.display()
         );
     }
     let incarnation = block.incarnation.checked_add(1).context("the volume's incarnations are used up")?;
     let mut founding = RebuiltState::new(config.replication.slot, incarnation, config.cluster.groups);
-    let others = ensure_others_stopped(config, &fs, &founding)?;
+    let mut others =
+        ensure_others_stopped(config, &peer_listener::tls(config, &*fs, &keys)?, &founding, purpose)?;
+    others.retain(|other| {
+        let is_joining = roster
+            .current()
+            .is_some_and(|roster| roster.member(*other).is_some_and(|member| member.is_joining));
+        purpose == Purpose::Rebuild && !is_joining
+    });
 
     let _tree_lock = claim::lock(root, LockMode::Exclusive)?;
     claim::vacate(&*fs, root, incarnation)?;
@@ -78,7 +106,7 @@ pub fn run(config: &Config, report: &mut dyn FnMut(String)) -> Result<ClusterReb
         ));
         std::thread::sleep(CACHE_EXPIRY_WAIT);
     }
-    let kind = volume::kind(root, others.len() + 1)?;
+    let kind = volume::kind(config)?;
     let mut rebuilt = ClusterRebuildReport { incarnation, others, ..ClusterRebuildReport::default() };
     let mut scan = Scan { kind, founding: &mut founding, rebuilt: &mut rebuilt, report };
     let catalog = catalog::Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?;
@@ -92,24 +120,56 @@ pub fn run(config: &Config, report: &mut dyn FnMut(String)) -> Result<ClusterReb
     let mut voters = rebuilt.others.clone();
     voters.push(config.node.id);
     voters.sort_unstable();
+    if purpose == Purpose::Recover {
+        forget_members(&*fs, &roster, &state_dir)?;
+    }
     founding.write(&fs, &state_dir, config.node.id, &voters)?;
     Ok(rebuilt)
 }
 
+/// The raised incarnation has made the old state useless.
+fn forget_members(fs: &dyn Fs, roster: &RosterStore, state_dir: &Path) -> Result<()> {
+    if roster.current().is_some() {
+        let own = roster
+            .config()
+            .cluster
+            .member
+            .iter()
+            .find(|member| member.id == roster.file.node.id)
+            .map(Member::from);
+        roster.change(|roster| {
+            roster.members = own.iter().cloned().collect();
+            Ok(())
+        })?;
+    }
+
+    if fs.exists(state_dir)? {
+        nfs_compat::probe::remove_all(fs, state_dir)?;
+    }
+    Ok(())
+}
+
 /// Returns the ids of the other members. Fails if any of them responds.
-fn ensure_others_stopped(config: &Config, fs: &Arc<dyn Fs>, founding: &RebuiltState) -> Result<Vec<u8>> {
+fn ensure_others_stopped(
+    config: &Config,
+    tls: &NodeTls,
+    founding: &RebuiltState,
+    purpose: Purpose,
+) -> Result<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let others: Vec<u8> =
         config.cluster.member.0.iter().map(|member| member.id).filter(|id| *id != config.node.id).collect();
     let answering = runtime.block_on(async {
-        let tls = peer_listener::tls(config, &**fs, &crate::frontend::key_files::KeyFiles::default())?;
-        let Some(site) = peer_listener::site(&tls, config, Arc::default()) else {
-            return Ok(Vec::new());
-        };
-        anyhow::Ok(founding.reachable_nodes(&site.peers, &others).await)
-    })?;
+        let Some(site) = peer_listener::site(tls, config, Arc::default()) else { return Vec::new() };
+        founding.reachable_nodes(&site.peers, &others).await
+    });
 
     if let Some(node) = answering.first() {
+        ensure!(
+            purpose == Purpose::Rebuild,
+            "node {node} is running. If it and this node are a majority, start this node instead. Otherwise stop \
+             node {node} first"
+        );
         bail!(
             "node {node} is running: it may have state that a rebuild would discard. If its \
              state_dir is lost too, stop it and all other nodes first; if it has its state, add \

@@ -8,7 +8,6 @@
 //! - Every changed key is reported, either as applied or as needing a restart. So is a file of secrets
 //!   that may differ from the one in use.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::{Config, LogLevel};
@@ -18,6 +17,7 @@ use serde::Serialize;
 
 use crate::admin::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::context::NodeContext;
+use crate::context::settings::keys;
 use crate::frontend::key_files::StaleFile;
 use crate::server::{load_config, peer_listener};
 use crate::telemetry::logging;
@@ -85,7 +85,9 @@ pub fn reload(running: &Arc<NodeContext>) {
 /// Reloads the configuration. Fails with the errors in the file.
 pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     let new = load_config(&running.config_file)?;
-    let renewed = peer_listener::renewed(&new, &*running.fs, &running.keys, &running.node_tls);
+    let _one_at_a_time = super::follow_roster::TRUST_CHANGE.lock();
+    let roster = running.roster.current().unwrap_or_default();
+    let renewed = peer_listener::renewed(&new, &roster, &*running.fs, &running.keys, &running.node_tls);
     let renewed = renewed.map_err(|error| vec![format!("{error:#}")])?;
     let tokens =
         super::http::access::load_tokens(&new, &running.keys).map_err(|error| vec![format!("{error:#}")])?;
@@ -108,13 +110,14 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     }
 
     running.replicator.set_bandwidth(&new.replication.site.0);
-    reloaded.needs_restart = changed(&running.config, &new);
+    reloaded.needs_restart = changed(&running.roster.file, &new);
     let is_limit = |key: &String| key.starts_with("replication.site[") && key.ends_with("bandwidth");
     reloaded.applied.extend(reloaded.needs_restart.extract_if(.., |key| is_limit(key)));
 
-    let has_files = new.cluster.tls.certificate.is_some();
+    let has_files = new.cluster.tls.ca.is_some();
     let is_of_tls = |key: &str| {
-        key.starts_with("cluster.tls.") || (key.starts_with("replication.site[") && key.ends_with("].ca"))
+        (key.starts_with("cluster.tls.") && key != "cluster.tls.ca_key")
+            || (key.starts_with("replication.site[") && key.ends_with("].ca"))
     };
     let is_applied =
         |key: &String| key == "log.level" || key.starts_with("api.tokens") || (has_files && is_of_tls(key));
@@ -136,41 +139,6 @@ fn changed(old: &Config, new: &Config) -> Vec<String> {
     names.sort();
     names.dedup();
     names
-}
-
-/// Every key that has a value, by its dotted name, as text.
-fn keys(config: &Config) -> BTreeMap<String, String> {
-    let mut keys = BTreeMap::new();
-    let shown = config::show(config, false);
-    match toml::from_str::<toml::Table>(&shown) {
-        Ok(table) => flatten("", &toml::Value::Table(table), &mut keys),
-        Err(error) => tracing::error!(%error, "bug: the rendered configuration cannot be parsed"),
-    }
-    keys
-}
-
-fn flatten(name: &str, value: &toml::Value, keys: &mut BTreeMap<String, String>) {
-    match value {
-        toml::Value::Table(table) => {
-            for (key, value) in table {
-                let inner = if name.is_empty() { key.clone() } else { format!("{name}.{key}") };
-                flatten(&inner, value, keys);
-            }
-        }
-        toml::Value::Array(items) if items.iter().any(toml::Value::is_table) => {
-            for (index, item) in items.iter().enumerate() {
-                flatten(&format!("{name}[{index}]"), item, keys);
-            }
-        }
-        toml::Value::String(_)
-        | toml::Value::Integer(_)
-        | toml::Value::Float(_)
-        | toml::Value::Boolean(_)
-        | toml::Value::Datetime(_)
-        | toml::Value::Array(_) => {
-            keys.insert(name.to_owned(), value.to_string());
-        }
-    }
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of threads that a hung volume can block.
 const LOOKUPS_MAX: usize = 8;
 
-fn marker_path(root: &Path, marker: u64) -> PathBuf {
+pub(crate) fn marker_path(root: &Path, marker: u64) -> PathBuf {
     volume::directory(root).join(format!("starting-{marker:016x}"))
 }
 
@@ -69,6 +69,8 @@ impl TreeCheck {
         mut members: BTreeMap<u8, String>,
     ) -> Result<TreeVerdict> {
         members.remove(&config.node.id);
+        let arbiter =
+            super::peer_listener::arbiter(config).filter(|arbiter| members.remove(arbiter).is_some());
         let was_served = volume::read(&*self.fs, &self.root, &config.cluster.site)?.is_some();
 
         let marker = rand::random();
@@ -103,7 +105,12 @@ impl TreeCheck {
         if let Err(error) = self.fs.unlink(&path) {
             tracing::debug!(%error, "cannot remove the file by which the mail trees were compared");
         }
-        decide(&sightings, members.len() + 1)
+
+        // The arbiter sees no tree. It stands in for a node that is down, if this tree has been served.
+        let is_undisputed = sightings.values().all(|sighting| sighting.view != TreeView::Other);
+        let stand_in = arbiter.filter(|_| was_served && is_undisputed);
+        sightings.extend(stand_in.map(|arbiter| (arbiter, AGREES)));
+        decide(&sightings, members.len() + 1 + usize::from(stand_in.is_some()))
             .map_err(|node| TreeRefused::OtherTree { root: self.root.clone(), node }.into())
     }
 

@@ -32,7 +32,7 @@ const TIMEOUT_EXTENSION_US: u32 = 600_000_000;
 /// Switches the coordination service to the witness mode that the volume needs.
 pub async fn prepare(running: &NodeContext) -> Result<()> {
     let NodeContext { locking, config, .. } = running;
-    if volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private {
+    if volume::kind(config)? == Volume::Private {
         return Ok(locking.enable_local_witnesses()?);
     }
     if !locking.has_local_witnesses() {

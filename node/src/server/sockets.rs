@@ -24,7 +24,7 @@ pub struct Sockets {
 
     pub http: Vec<TcpListener>,
     pub peer: Option<TcpListener>,
-    /// An edge has none.
+    /// Only a full node has one.
     pub admin: Option<UnixListener>,
     pub mount_stats: Option<MountStats>,
     pub keys: KeyFiles,
@@ -68,11 +68,8 @@ impl Sockets {
             Some(Endpoint::Tcp(address)) => Some(bind_tcp(*address).context("listen.peer")?),
             Some(Endpoint::Unix(_)) => anyhow::bail!("listen.peer takes addr:port only"),
         };
-        let admin = if config.is_edge() {
-            None
-        } else {
-            Some(unix(&config.node.admin_socket, run_as).context("node.admin_socket")?)
-        };
+        let admin = config.is_full_node().then(|| unix(&config.node.admin_socket, run_as));
+        let admin = admin.transpose().context("node.admin_socket")?;
 
         let keys = KeyFiles::copy(config);
         Ok(Self { protocols, http, peer, admin, mount_stats: MountStats::open(), keys })
@@ -194,7 +191,7 @@ fn open_to_listeners(config: &Config, directory: &Path) -> Result<()> {
 }
 
 /// Creates a directory for `run_as`. Returns false if it exists already.
-pub(super) fn create_directory(directory: &Path, run_as: Option<RunAs>) -> Result<bool> {
+pub(crate) fn create_directory(directory: &Path, run_as: Option<RunAs>) -> Result<bool> {
     let fs = DiskFs::new();
     let missing = directory
         .ancestors()

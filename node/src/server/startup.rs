@@ -67,5 +67,9 @@ fn waiting_for(config: &Config) -> String {
         [only] => format!("node {only}"),
         [first @ .., last] => format!("nodes {} and {last}", first.join(", ")),
     };
-    format!("this node is starting, and waiting for {nodes}: a majority of the site must be up")
+    format!(
+        "this node is starting, and waiting for {nodes}: a majority of the site must be up. A new node that was set \
+         up by hand needs `roost cluster add`. If the majority is gone for good, stop this node and run `roost \
+         cluster recover --yes`"
+    )
 }

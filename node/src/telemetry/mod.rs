@@ -1,5 +1,6 @@
 //! Logs and metrics. Every layer of the node reports through this module.
 
+pub mod activity;
 pub mod audit;
 pub mod backup_metrics;
 pub mod cluster_metrics;

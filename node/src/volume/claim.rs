@@ -8,15 +8,20 @@
 //! - A tree is not taken from a live node. On one host, [`lock`] ensures that. On a network filesystem, whose locks
 //!   can outlive a host or be turned off, serving nodes touch the claim, and a successor waits for silence.
 //! - A node that finds its claim replaced exits without writing anything more.
+//! - On a network filesystem, a change is acknowledged only if the node has seen its own incarnation on the volume
+//!   within [`CONFIRMED_FOR`]. A rebuild waits for longer before it reads the journals, so it finds every such change.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use config::Config;
 use nfs_compat::lock::{LockError, LockMode, TreeLock};
 use nfs_compat::{DiskFs, Fs, publish, publish_new};
+use nix::time::{ClockId, clock_gettime};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{time, volume};
@@ -27,6 +32,8 @@ const BYTES_MAX: u64 = 16 << 10;
 const RENEW_EVERY: Duration = Duration::from_secs(10);
 /// A claim that nobody has touched for this long has no live holder.
 const SILENCE: Duration = Duration::from_secs(25);
+/// See [`is_confirmed`].
+const CONFIRMED_FOR: Duration = Duration::from_secs(30);
 const POLL_EVERY: Duration = Duration::from_millis(500);
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// `EX_CONFIG` of sysexits(3), as for a node that is refused at its start.
@@ -101,11 +108,19 @@ impl Claim {
             Standing::Holder
         } else if self.stores.is_disjoint(&found.stores) {
             Standing::Unrelated
-        } else if self.host == found.host {
+        } else if self.host == found.host || self.has_grown_from(found) {
             Standing::Holder
         } else {
             Standing::Successor
         }
+    }
+
+    /// Whether the lone node that made `earlier` has admitted further members since.
+    fn has_grown_from(&self, earlier: &Self) -> bool {
+        self.host.is_none()
+            && self.incarnation == earlier.incarnation
+            && self.stores.len() > earlier.stores.len()
+            && self.stores.is_superset(&earlier.stores)
     }
 }
 
@@ -235,25 +250,22 @@ impl HeldClaim {
 
     /// Renews the claim for as long as the process lives, and ends the process if the claim is lost.
     pub fn keep(self, config: &Config) -> Result<()> {
-        let root = config.mail.root.clone();
-        let site = config.cluster.site.clone();
-        let is_on_network = volume::is_on_network(&root)?;
-        let fs = DiskFs::new();
+        let is_on_network = volume::is_on_network(&config.mail.root)?;
+        let keeper = KEEPER.get_or_init(|| Keeper {
+            claim: self,
+            root: config.mail.root.clone(),
+            site: config.cluster.site.clone(),
+            is_on_network,
+            confirmed_at: Mutex::new(since_boot()),
+        });
 
         std::thread::Builder::new().name("tree-claim".to_owned()).spawn(move || {
             loop {
                 std::thread::sleep(RENEW_EVERY);
-                if self.is_lost(&fs, &root, &site) {
-                    tracing::error!(
-                        root = %root.display(),
-                        "ALARM: an unrelated node has taken the mail tree, or another tree is mounted; this \
-                         node exits. Nodes that share a tree must be members of one cluster"
-                    );
-                    std::process::exit(EXIT_CODE);
-                }
+                keeper.check();
 
                 let now = SystemTime::UNIX_EPOCH + Duration::from_micros(time::unix_us());
-                if is_on_network && let Err(error) = fs.set_modified(&path(&root), now) {
+                if is_on_network && let Err(error) = DiskFs::new().set_modified(&path(&keeper.root), now) {
                     tracing::debug!(%error, "cannot renew the claim on the mail tree");
                 }
             }
@@ -262,20 +274,64 @@ impl HeldClaim {
     }
 
     /// A file that cannot be read proves nothing. The volume's monitor reports such failures.
-    fn is_lost(&self, fs: &dyn Fs, root: &Path, site: &str) -> bool {
-        // An earlier release makes no claim, but raises the incarnation.
-        if let Ok(Some(block)) = volume::read(fs, root, site)
-            && block.incarnation > self.own.incarnation
-        {
-            return true;
-        }
-
+    fn is_replaced(&self, fs: &dyn Fs, root: &Path) -> bool {
         let Ok(Some(found)) = read(fs, root) else { return false };
         let is_other_tree = self.tree_id().is_some_and(|id| id != found.id);
-        let is_replaced =
-            self.recorded.as_ref() != Some(&found) && self.own.standing(&found) != Standing::Holder;
+        let is_replaced = self.recorded.as_ref() != Some(&found)
+            && self.own.standing(&found) != Standing::Holder
+            && !found.has_grown_from(&self.own);
         is_other_tree || is_replaced
     }
+}
+
+static KEEPER: OnceLock<Keeper> = OnceLock::new();
+
+struct Keeper {
+    claim: HeldClaim,
+    root: PathBuf,
+    site: String,
+    is_on_network: bool,
+    /// When the last check that could read the superblock began.
+    confirmed_at: Mutex<Duration>,
+}
+
+impl Keeper {
+    /// Ends the process if the claim is lost. Returns false if that cannot be known.
+    fn check(&self) -> bool {
+        let fs = DiskFs::new();
+        let began = since_boot();
+        let block = volume::read(&fs, &self.root, &self.site);
+
+        // An earlier release makes no claim, but raises the incarnation.
+        let is_outdated = matches!(&block, Ok(Some(block)) if block.incarnation > self.claim.own.incarnation);
+        if is_outdated || self.claim.is_replaced(&fs, &self.root) {
+            tracing::error!(
+                root = %self.root.display(),
+                "ALARM: an unrelated node has taken the mail tree, or another tree is mounted; this \
+                 node exits. Nodes that share a tree must be members of one cluster"
+            );
+            std::process::exit(EXIT_CODE);
+        }
+
+        if block.is_ok() {
+            *self.confirmed_at.lock() = began;
+        }
+        block.is_ok()
+    }
+}
+
+/// Whether a change that is in the journal may be acknowledged. Members that were paused or cut off from the file
+/// server can still be a majority after their site was recovered without them. Blocks only after such a gap.
+pub fn is_confirmed() -> bool {
+    let Some(keeper) = KEEPER.get().filter(|keeper| keeper.is_on_network) else { return true };
+    let age = since_boot().saturating_sub(*keeper.confirmed_at.lock());
+    age < CONFIRMED_FOR
+        || (DiskFs::new().revalidate(&store::paths::superblock(&keeper.root)).is_ok() && keeper.check())
+}
+
+/// Unlike `Instant`, it includes the time for which the machine was suspended.
+fn since_boot() -> Duration {
+    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::MAX, Duration::from)
 }
 
 #[cfg(test)]
@@ -288,6 +344,20 @@ mod tests {
     }
 
     #[test]
+    fn a_lone_node_shares_the_tree_with_those_it_admits_but_not_with_its_clone() {
+        let root = tempfile::tempdir().unwrap();
+        let fs = DiskFs::new();
+        let lone = claim(1, &["a"], Some("host"));
+        let admitted = claim(1, &["a", "b"], None);
+        let held = take(&fs, root.path(), lone.clone()).unwrap();
+
+        assert_eq!(admitted.standing(&lone), Standing::Holder);
+        take(&fs, root.path(), admitted.clone()).unwrap();
+        assert!(!held.is_replaced(&fs, root.path()));
+        assert_eq!(claim(1, &["a"], Some("clone")).standing(&admitted), Standing::Successor);
+    }
+
+    #[test]
     fn an_incarnation_belongs_to_the_service_that_claims_it_first() {
         let root = tempfile::tempdir().unwrap();
         let fs = DiskFs::new();
@@ -296,10 +366,10 @@ mod tests {
         let first = take(1, &["a"]).unwrap();
         assert!(take(1, &["b"]).is_err_and(|error| error.is::<TreeRefused>()));
         assert_eq!(take(1, &["a", "c"]).unwrap().tree_id(), first.tree_id());
-        assert!(!first.is_lost(&fs, root.path(), "a"));
+        assert!(!first.is_replaced(&fs, root.path()));
 
         vacate(&fs, root.path(), 2).unwrap();
-        assert!(first.is_lost(&fs, root.path(), "a"));
+        assert!(first.is_replaced(&fs, root.path()));
         assert!(take(1, &["a"]).is_err());
         assert_eq!(take(2, &["b"]).unwrap().tree_id(), first.tree_id());
     }

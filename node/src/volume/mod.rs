@@ -36,9 +36,9 @@ const SHARED: [FsType; 8] = [
     FsType(0x7461_636f), // OCFS2
 ];
 
-/// The volume is private only if this node is the site's sole member and the filesystem is local.
-pub fn kind(root: &Path, members: usize) -> Result<Volume> {
-    let shared = members > 1 || is_on_network(root)?;
+/// The volume is private only if this node stays the site's sole member and the filesystem is local.
+pub fn kind(config: &config::Config) -> Result<Volume> {
+    let shared = config.is_cluster() || is_on_network(&config.mail.root)?;
     Ok(if shared { Volume::Shared } else { Volume::Private })
 }
 

@@ -16,7 +16,9 @@ mod conflicts;
 mod corpus;
 mod delivery;
 mod fixtures;
+mod helpdesk;
 mod installations;
+mod joining;
 mod migration;
 #[path = "../mta/mod.rs"]
 mod mta;

@@ -67,7 +67,7 @@ fn site_on(configure: impl Fn(&mut Config), mount: impl Fn(&Path) -> Arc<dyn Fs>
         prepare_directories(&config, None).unwrap();
         let sockets = Sockets::bind(&config, None).unwrap();
         let peer: SocketAddr = sockets.peer.as_ref().unwrap().local_addr().unwrap();
-        members.push(Member { id, peer: peer.to_string() });
+        members.push(Member { arbiter: false, id, peer: peer.to_string() });
         prepared.push((config, sockets, directory));
     }
     // Start the nodes concurrently: none finishes starting until a majority is up.

@@ -119,10 +119,10 @@ impl InProcessNode {
         configure(&mut config);
         std::fs::create_dir_all(at.join("mail/.roost")).unwrap();
         std::os::unix::fs::symlink(site.spool.path(), at.join("mail/.roost/spool")).unwrap();
-        let own = Member { id, peer: "127.0.0.1:1".into() };
+        let own = Member { arbiter: false, id, peer: "127.0.0.1:1".into() };
         config.cluster.member.0 = vec![own];
         for (id, peer) in peers {
-            config.cluster.member.0.push(Member { id: *id, peer: peer.to_string() });
+            config.cluster.member.0.push(Member { arbiter: false, id: *id, peer: peer.to_string() });
         }
         prepare_directories(&config, None).unwrap();
         let sockets = Sockets::bind(&config, None).unwrap();

@@ -70,7 +70,8 @@ impl PeerReleases {
 impl PeerSite {
     pub(super) async fn pull_from_upgraded_node(&self, host: &dyn Host) -> Result<usize, ReplicationError> {
         let mut calls = Vec::new();
-        for channel in self.configured_nodes.clone() {
+        let channels = self.configured_nodes.lock().clone();
+        for channel in channels {
             calls.push(Box::pin(
                 async move { replication::pull(channel.clone(), &[]).await.map(|_| channel) },
             ));

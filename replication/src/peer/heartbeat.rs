@@ -78,7 +78,7 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
                 started = time::now();
                 better = None;
             }
-            let new_channel = if up && is_first { None } else { Some((peer.dial)()) };
+            let new_channel = if up && is_first { None } else { Some(peer.dial()) };
             in_flight.push(greet(new_channel));
             continue;
         };

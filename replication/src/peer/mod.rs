@@ -5,5 +5,6 @@ pub(crate) mod ack_mode;
 pub(crate) mod clock;
 pub mod clock_skew;
 pub(crate) mod heartbeat;
+pub(crate) mod list;
 pub(crate) mod policy;
 pub(crate) mod restart_check;

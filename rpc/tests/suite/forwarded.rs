@@ -63,7 +63,7 @@ async fn serve(tls: NodeTls) -> String {
     let (sender, connections) = mpsc::channel(8);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            if let Ok(stream) = peer::accept(&tls.acceptor(), stream).await {
+            if let Ok(peer::Incoming::Peer(stream)) = peer::accept(&tls, stream).await {
                 let _ = sender.send(stream).await;
             }
         }

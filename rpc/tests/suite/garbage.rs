@@ -76,7 +76,7 @@ async fn serve(tls: NodeTls, node: Node) -> SocketAddr {
     let (sender, connections) = mpsc::channel(8);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            if let Ok(stream) = peer::accept(&tls.acceptor(), stream).await {
+            if let Ok(peer::Incoming::Peer(stream)) = peer::accept(&tls, stream).await {
                 drop(sender.send(stream).await);
             }
         }

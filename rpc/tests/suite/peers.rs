@@ -135,12 +135,12 @@ async fn serve(tls: NodeTls) -> Served {
     let owner = Owner::default();
     let refused = Arc::new(Mutex::new(Vec::new()));
     let (sender, connections) = mpsc::channel(8);
-    let acceptor = tls.acceptor();
     let log = Arc::clone(&refused);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            match peer::accept(&acceptor, stream).await {
-                Ok(stream) => drop(sender.send(stream).await),
+            match peer::accept(&tls, stream).await {
+                Ok(peer::Incoming::Peer(stream)) => drop(sender.send(stream).await),
+                Ok(peer::Incoming::Enrolment(_)) => {}
                 Err(why) => log.lock().push(why.to_string()),
             }
         }

@@ -50,13 +50,13 @@ async fn serve(tls: NodeTls, channels: Channels) -> (String, Arc<AtomicUsize>) {
     let count = Arc::clone(&passed);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let stream = match peer::accept(&tls.acceptor(), stream).await {
-                Ok(stream) if stream.wants_tunnel() => stream,
-                Ok(stream) => {
+            let stream = match peer::accept(&tls, stream).await {
+                Ok(peer::Incoming::Peer(stream)) if stream.wants_tunnel() => stream,
+                Ok(peer::Incoming::Peer(stream)) => {
                     let _ = sender.send(stream).await;
                     continue;
                 }
-                Err(_) => continue,
+                Ok(peer::Incoming::Enrolment(_)) | Err(_) => continue,
             };
             let (channels, count) = (channels.clone(), Arc::clone(&count));
             tokio::spawn(async move {

@@ -503,6 +503,7 @@ impl Authenticator {
 
         count.fetch_add(1, Ordering::Relaxed);
         log(&outcome, user, facts);
+        crate::attempts::report_outcome(user, facts, &outcome);
         LoginVerdict { outcome, delay }
     }
 
@@ -537,12 +538,14 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 /// Whether the user's entry allows a login from this address. If not, the reason is logged.
-fn admits(entry: &PassdbEntry, &LoginContext { remote, peer, .. }: &LoginContext) -> bool {
+fn admits(entry: &PassdbEntry, facts: &LoginContext) -> bool {
+    let LoginContext { remote, peer, .. } = *facts;
     let elsewhere =
         (!entry.allows_address(remote, peer)).then_some("the address is not in the user's allowed networks");
     let reason = entry.refusal.as_deref().or(elsewhere);
     if let Some(reason) = reason {
         tracing::info!(user = entry.user.as_str(), %remote, reason, "the user may not log in");
+        crate::attempts::report_refusal(entry.user.as_str(), facts, reason);
     }
     reason.is_none()
 }

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::admin::cluster::status::{GetClusterStatus, OwnStatus};
 use crate::admin::{AdminContext, AdminError, ErrorKind, SiteOperation};
+use crate::roster::{Member, Roster, RosterRefusal};
 use crate::time;
 
 /// Interval between progress checks.
@@ -22,6 +23,65 @@ impl From<ChangeError> for AdminError {
     fn from(error: ChangeError) -> Self {
         Self::try_again(error)
     }
+}
+
+impl From<RosterRefusal> for AdminError {
+    fn from(refusal: RosterRefusal) -> Self {
+        let kind = match &refusal {
+            RosterRefusal::BadToken => ErrorKind::NotPermitted,
+            RosterRefusal::Impossible(_) => ErrorKind::Data,
+            RosterRefusal::Unavailable(_) => ErrorKind::TryAgain,
+        };
+        Self::new(kind, refusal.to_string())
+    }
+}
+
+/// Waits for `work` for as long as the site has a majority.
+pub(crate) async fn with_majority<T>(
+    locking: &Locking,
+    work: impl Future<Output = Result<T, AdminError>>,
+) -> Result<T, AdminError> {
+    let lost = async {
+        while locking.voter().read_barrier().await.is_ok() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let outcome = tokio::select! {
+        outcome = work => outcome,
+        () = lost => return Err(no_majority()),
+    };
+
+    // Without a majority no node has a session, so a check can fail with a misleading reason.
+    match outcome {
+        Err(_) if !locking.may_read() => Err(no_majority()),
+        outcome @ (Ok(_) | Err(_)) => outcome,
+    }
+}
+
+pub(crate) fn no_majority() -> AdminError {
+    AdminError::try_again(
+        "this node cannot reach a majority of its site. Start the other nodes, or repair the network. If they are \
+         gone for good, stop this node and run `roost cluster recover --yes`",
+    )
+}
+
+async fn change(locking: &Locking, change: MemberChange) -> Result<(), AdminError> {
+    with_majority(locking, async { Ok(locking.change(change).await?) }).await
+}
+
+/// A site that has no roster gets none by this.
+async fn update_roster(
+    context: &AdminContext,
+    edit: impl Fn(&mut Roster) + Send + 'static,
+) -> Result<(), AdminError> {
+    if context.running.roster.current().is_none() {
+        return Ok(());
+    }
+    let edit = move |roster: &mut Roster| {
+        edit(roster);
+        Ok(())
+    };
+    Ok(context.running.change_roster(edit).await?)
 }
 
 fn find(locking: &Locking, node: u8) -> Option<NodeStatus> {
@@ -67,7 +127,7 @@ impl SiteOperation for AddNode {
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
         let node = self.node;
         let running = &context.running;
-        if running.config.cluster.member.0.len() < 2 {
+        if !running.config.is_cluster() {
             return Err(AdminError::new(
                 ErrorKind::Config,
                 "this node was started as a single-node site. List all members, including new ones, \
@@ -86,10 +146,16 @@ impl SiteOperation for AddNode {
         })?;
 
         let started = time::now();
-        let change = locking.change(MemberChange::Add { node, address: address.clone() });
-        with_progress(context, node, change).await?;
+        with_progress(context, node, change(locking, MemberChange::Add { node, address: address.clone() }))
+            .await?;
+        let is_arbiter =
+            running.roster.file.cluster.member.iter().any(|member| member.id == node && member.arbiter)
+                || before.is_some_and(|known| known.is_arbiter);
+        let member = Member { id: node, address: address.clone(), is_arbiter, is_joining: false };
+        update_roster(context, move |roster| roster.set_member(member.clone())).await?;
+
         if find(locking, node).is_some_and(|known| known.draining) {
-            locking.change(MemberChange::Undrain { node }).await?;
+            change(locking, MemberChange::Undrain { node }).await?;
         }
 
         // The leader has committed the change, but this node may not have applied it yet.
@@ -103,12 +169,12 @@ impl SiteOperation for AddNode {
 async fn with_progress(
     context: &AdminContext,
     node: u8,
-    change: impl Future<Output = Result<(), ChangeError>>,
+    change: impl Future<Output = Result<(), AdminError>>,
 ) -> Result<(), AdminError> {
     let mut change = std::pin::pin!(change);
     loop {
         tokio::select! {
-            changed = &mut change => return Ok(changed?),
+            changed = &mut change => return changed,
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         if let Some((done, total)) = log_progress(context, node).await {
@@ -156,29 +222,55 @@ impl SiteOperation for RemoveNode {
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
         let node = self.node;
         let locking = &context.running.locking;
+        let is_listed = context.running.roster.current().is_some_and(|roster| roster.member(node).is_some());
+        if is_listed && find(locking, node).is_none_or(|known| known.role == Role::Outside) {
+            update_roster(context, move |roster| roster.remove_member(node)).await?;
+            return Ok(NodeRemoved { node, drained: false, left: 0 });
+        }
+
         let before = member(locking, node)?;
-        if locking.status().group.voters == [node] {
+        if locking.nodes().iter().all(|other| other.id.0 == node || other.is_arbiter || !votes(other)) {
             return Err(AdminError::new(
                 ErrorKind::Data,
-                format!("node {node} is the only voter: add another one first"),
+                format!("node {node} is the only voter that serves mail: add another one first"),
             ));
         }
 
         let drained = before.session.is_some() && !self.force;
         if drained {
             check_drainable(locking, node)?;
-            locking.change(MemberChange::Drain { node }).await?;
-            wait_until_empty(context, node).await?;
+            change(locking, MemberChange::Drain { node }).await?;
+            with_majority(locking, wait_until_empty(context, node)).await?;
         }
 
         let left = find(locking, node).map_or(0, |known| known.buckets);
-        locking.change(MemberChange::Remove { node }).await?;
+        change(locking, MemberChange::Remove { node }).await?;
+        update_roster(context, move |roster| roster.remove_member(node)).await?;
         Ok(NodeRemoved { node, drained, left })
     }
 }
 
+fn votes(node: &NodeStatus) -> bool {
+    matches!(node.role, Role::Leader | Role::Voter)
+}
+
+/// Whether the voters that are up would still be a majority without this node.
+async fn has_spare_vote(locking: &Locking, node: u8) -> bool {
+    let own = locking.status().node_id;
+    let voters: Vec<u8> =
+        locking.nodes().iter().filter(|known| votes(known)).map(|known| known.id.0).collect();
+    let is_up = |other: u8| async move { other == own || locking.voter().is_answering(other).await };
+
+    let others =
+        futures::future::join_all(voters.iter().copied().filter(|other| *other != node).map(is_up)).await;
+    others.into_iter().filter(|is_up| *is_up).count() * 2 > voters.len()
+}
+
 /// Checks that another live node can take over this node's buckets.
 fn check_drainable(locking: &Locking, node: u8) -> Result<(), AdminError> {
+    if !locking.may_read() {
+        return Err(no_majority());
+    }
     let takes = |other: &NodeStatus| other.id.0 != node && other.session.is_some() && !other.draining;
     if locking.nodes().iter().any(takes) {
         return Ok(());
@@ -201,6 +293,8 @@ pub(crate) struct NodeDraining {
     pub(crate) draining: bool,
     /// The buckets that the node still owns.
     pub(crate) buckets: u32,
+    /// False if stopping the node would leave the site without a majority.
+    pub(crate) spare_vote: bool,
     #[serde(flatten)]
     pub(crate) finished: Option<FinishedDrain>,
 }
@@ -222,15 +316,23 @@ impl SiteOperation for DrainNode {
         let owned = known(locking, node)?.buckets;
         check_drainable(locking, node)?;
 
-        locking.change(MemberChange::Drain { node }).await?;
+        change(locking, MemberChange::Drain { node }).await?;
+        let spare_vote = has_spare_vote(locking, node).await;
+        if !spare_vote {
+            let warning = format!(
+                "do not stop node {node}: the site has no spare vote, and would lose its majority. Bring the other \
+                 members up, or add a vote with `roost invite arbiter`"
+            );
+            context.warn(warning).await?;
+        }
         if self.no_wait {
-            return Ok(NodeDraining { node, draining: true, buckets: owned, finished: None });
+            return Ok(NodeDraining { node, draining: true, buckets: owned, spare_vote, finished: None });
         }
 
         let started = time::now();
-        wait_until_empty(context, node).await?;
+        with_majority(locking, wait_until_empty(context, node)).await?;
         let finished = FinishedDrain { moved: owned, ms: started.elapsed().as_millis() as u64 };
-        Ok(NodeDraining { node, draining: true, buckets: 0, finished: Some(finished) })
+        Ok(NodeDraining { node, draining: true, buckets: 0, spare_vote, finished: Some(finished) })
     }
 }
 
@@ -291,7 +393,7 @@ impl SiteOperation for UndrainNode {
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
         let node = self.node;
         known(&context.running.locking, node)?;
-        context.running.locking.change(MemberChange::Undrain { node }).await?;
+        change(&context.running.locking, MemberChange::Undrain { node }).await?;
         Ok(NodeUndrained { node, draining: false })
     }
 }
@@ -315,7 +417,14 @@ impl SiteOperation for MakeLeader {
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
         let node = self.node;
         let locking = &context.running.locking;
-        match member(locking, node)?.role {
+        let member = member(locking, node)?;
+        if member.is_arbiter {
+            return Err(AdminError::new(
+                ErrorKind::Data,
+                format!("node {node} is an arbiter, so it does not lead"),
+            ));
+        }
+        match member.role {
             Role::Leader | Role::Voter => {}
             Role::Learner | Role::Outside => {
                 return Err(AdminError::new(
@@ -326,7 +435,7 @@ impl SiteOperation for MakeLeader {
         }
 
         let started = time::now();
-        locking.change(MemberChange::TransferLeader { node }).await?;
+        change(locking, MemberChange::TransferLeader { node }).await?;
         let ms = started.elapsed().as_millis() as u64;
         Ok(NewLeader { leader: node, ms })
     }
@@ -365,7 +474,7 @@ impl SiteOperation for DeclareNodeDead {
             return alive("it answers. Nothing was done");
         }
 
-        running.locking.change(MemberChange::Dead { node }).await?;
+        change(&running.locking, MemberChange::Dead { node }).await?;
         Ok(DeadNode { node, buckets: before.buckets })
     }
 }

@@ -74,6 +74,8 @@ pub(crate) struct MemberStatus {
     pub(crate) id: u8,
     pub(crate) address: String,
     pub(crate) role: &'static str,
+    /// An arbiter only votes, and reports nothing about itself.
+    pub(crate) arbiter: bool,
     pub(crate) session_live: bool,
     pub(crate) session: Option<u64>,
     pub(crate) buckets: u32,
@@ -98,13 +100,17 @@ impl SiteOperation for GetClusterStatus {
 
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
         let own = OwnStatus::of(&context.running);
-        let others = context.ask_other_nodes::<OwnStatus>(self).await;
+        let (others, arbiter) =
+            tokio::join!(context.ask_other_nodes::<OwnStatus>(self), context.ask_arbiter());
 
         let mut nodes = Vec::new();
         for node in context.running.locking.nodes() {
             let reply = match others.iter().find(|other| other.node == node.id.0) {
-                Some(other) => other.result.as_ref().map_err(ToString::to_string),
-                None if node.id.0 == own.id => Ok(&own),
+                Some(other) => other.result.as_ref().map(Some).map_err(ToString::to_string),
+                None if node.id.0 == own.id => Ok(Some(&own)),
+                None if let Some(arbiter) = arbiter.as_ref().filter(|_| node.is_arbiter) => {
+                    arbiter.result.as_ref().map(|()| None).map_err(ToString::to_string)
+                }
                 None => Err("its address is not known here".to_owned()),
             };
             nodes.push(MemberStatus::of(node, reply));
@@ -163,16 +169,17 @@ impl OwnStatus {
 }
 
 impl MemberStatus {
-    fn of(node: NodeStatus, reply: Result<&OwnStatus, String>) -> Self {
-        let own = reply.as_ref().ok().copied();
+    fn of(node: NodeStatus, reply: Result<Option<&OwnStatus>, String>) -> Self {
+        let own = reply.as_ref().ok().copied().flatten();
         Self {
             id: node.id.0,
             address: node.address,
             role: role(node.role),
+            arbiter: node.is_arbiter,
             session_live: node.session.is_some(),
             session: node.session.map(|session| session.0),
             buckets: node.buckets,
-            weight: node.weight,
+            weight: if node.is_arbiter { 0 } else { node.weight },
             draining: node.draining,
             unreachable: reply.err(),
             name: own.map(|own| own.node.clone()),

@@ -193,7 +193,7 @@ pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exi
 
 /// Returns the site name if `--with` names a peer site.
 fn peer_site<'a>(context: &Context, source: &'a SourceArgs) -> Result<Option<&'a str>, AdminError> {
-    let sites = &context.running.config.replication.site;
+    let sites = context.running.roster.peer_sites();
     if !sites.iter().any(|site| site.name == source.with) {
         return Ok(None);
     }

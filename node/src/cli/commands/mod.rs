@@ -2,6 +2,7 @@
 
 pub(crate) mod account;
 pub(crate) mod acl;
+pub(crate) mod activity;
 pub(crate) mod adopt;
 pub(crate) mod altmove;
 pub(crate) mod auth;
@@ -24,6 +25,7 @@ pub(crate) mod fetch;
 pub(crate) mod flags;
 pub(crate) mod hold;
 pub(crate) mod index;
+pub(crate) mod invite;
 pub(crate) mod journal;
 pub(crate) mod kick;
 pub(crate) mod lock;

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::conflicts::ConflictsArgs;
 use super::uid_home::HomeArgs;
+use crate::admin::invite::RemoveSite;
 use crate::admin::sites::{
     DemoteSite, GetReplicationStatus, NodePeers, PauseReplication, PeerSiteSummary, PromoteSite,
     ReplicationStatus, ResumeReplication, RetryReplication, RoleChange, SiteRole,
@@ -36,6 +37,16 @@ pub(crate) enum ReplicationCommand {
     Promote(RoleArgs),
     /// Return a promoted site to standby
     Demote(RoleArgs),
+    /// Stop replicating for good with a site that has joined by a token; run this at each remaining site
+    Remove(RemoveArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RemoveArgs {
+    site: String,
+    /// Confirm that the site is to get no more changes
+    #[arg(long, required = true)]
+    yes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -71,6 +82,13 @@ pub(crate) async fn run(context: &Context, command: ReplicationCommand) -> Resul
         }
         ReplicationCommand::Conflicts(args) => super::conflicts::run(context, &args).await,
         ReplicationCommand::Home(args) => super::uid_home::run(context, &args).await,
+        ReplicationCommand::Remove(RemoveArgs { site, .. }) => {
+            context
+                .on_site(RemoveSite { site }, |removed| {
+                    format!("site {} is no peer any more\n", removed.site)
+                })
+                .await
+        }
         ReplicationCommand::Pause(SiteArgs { site }) => {
             context.on_site(PauseReplication { site }, |_| "paused\n".to_owned()).await
         }
@@ -94,7 +112,7 @@ async fn status(context: &Context, args: StatusArgs) -> Result<Exit, AdminError>
         return context.respond("", json!(own.sites)).await;
     }
 
-    let text = if context.running.config.replication.site.is_empty() {
+    let text = if context.running.roster.peer_sites().is_empty() {
         "There is no other site: [[replication.site]] names none.\n".to_owned()
     } else {
         status_text(&status)

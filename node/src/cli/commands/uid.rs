@@ -85,7 +85,7 @@ async fn home(
     one: &OpenAccount,
     view: &MailboxView,
 ) -> Result<Option<(String, u32)>, AdminError> {
-    if context.running.config.replication.site.is_empty() {
+    if context.running.roster.peer_sites().is_empty() {
         return Ok(None);
     }
     let state = one.account.state().await?;

@@ -52,6 +52,8 @@ const MARK: &str = ".roost-demo";
 struct Demo {
     sites: Vec<Site>,
     accounts: Vec<Account>,
+    /// For the console and the API of every node.
+    api_token: String,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -109,18 +111,32 @@ async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), AdminError>
         starts += 1;
         let mut layout = Layout::write(&directory.path, ports)?;
         layout.release_ports();
-        let nodes: Result<Vec<Node>, AdminError> = layout.nodes.iter().map(Node::start).collect();
-        let mut nodes = nodes?;
 
-        let ready = futures::future::try_join_all(nodes.iter_mut().map(Node::wait_until_ready)).await;
+        let mut nodes = Vec::new();
+        let ready = start_nodes(&layout, &mut nodes).await;
         match ready {
             Err(_) if starts < STARTS_MAX && nodes.iter().any(Node::hit_port_conflict) => {
                 stop_all(nodes).await;
                 ports = Ports::any();
             }
-            other => return other.map(|_| (layout, nodes)),
+            other => return other.map(|()| (layout, nodes)),
         }
     }
+}
+
+/// The nodes that are set up start first, because only a running site can invite the others.
+async fn start_nodes(layout: &Layout, nodes: &mut Vec<Node>) -> Result<(), AdminError> {
+    let (first, invited): (Vec<_>, Vec<_>) = layout.nodes.iter().partition(|node| layout.starts_first(node));
+    for group in [first, invited] {
+        for node in &group {
+            layout.set_up(node).await?;
+        }
+        for node in group {
+            nodes.push(Node::start(node)?);
+        }
+        futures::future::try_join_all(nodes.iter_mut().map(Node::wait_until_ready)).await?;
+    }
+    Ok(())
 }
 
 /// Stops the nodes one at a time, so that each hands over its buckets. The last node has no successor, and no
@@ -166,7 +182,11 @@ async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool
         edges: edges.iter().filter(|edge| edge.site == site.name).cloned().collect(),
         nodes: addresses.iter().filter(|node| node.site == site.name).cloned().collect(),
     };
-    let demo = Demo { sites: layout::SITES.iter().map(of).collect(), accounts: layout.accounts.clone() };
+    let demo = Demo {
+        sites: layout::SITES.iter().map(of).collect(),
+        accounts: layout.accounts.clone(),
+        api_token: layout.api_token.clone(),
+    };
     let text = serde_json::to_string_pretty(&demo);
     let text = text.map_err(|error| AdminError::new(ErrorKind::Software, error.to_string()))?;
     let published = nfs_compat::publish::publish(&DiskFs::new(), &directory.path, DEMO_JSON, text.as_bytes());
@@ -202,6 +222,14 @@ fn connection_details(demo: &Demo, directory: &Directory) -> String {
     text.push_str("\nUsers\n");
     for Account { user, password } in &demo.accounts {
         text.push_str(&format!("  {user}  password {password}\n"));
+    }
+
+    if let Some(node) = demo.sites.iter().flat_map(|site| &site.nodes).next() {
+        let token = &demo.api_token;
+        text.push_str(&format!(
+            "\nThe console\n  open http://{}/console and sign in with {token}\n",
+            node.admin_http
+        ));
     }
 
     if let [a, b] = &demo.sites[..]

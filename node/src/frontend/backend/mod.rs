@@ -36,11 +36,13 @@ use store::spool::Incoming;
 
 use crate::accounts::Account;
 use crate::accounts::maildrop::{MaildropClaimant, MaildropGuard};
+use crate::accounts::observers::removals::PendingRemoval;
 use crate::accounts::registry::usage::SessionGuard;
 use crate::cluster::router::{AccountRoute, OWNER_WAIT, Proxied, RoutingError};
 use crate::deliverer::{Deliverer, RecipientBatch, RecipientDelivery};
 use crate::frontend::shared_mailbox::{ActingUser, SharedSessionLinks, groups_of};
 use crate::services::Services;
+use crate::telemetry::activity::{Activity, ActivityKind};
 use crate::telemetry::metrics::ByResult;
 use crate::time;
 
@@ -427,7 +429,7 @@ impl Backend {
     /// Applies the client address's penalty delay, then opens the account if authentication succeeded.
     fn finish_login(&self, ticket: Ticket, checked: LoginVerdict) -> BackendFuture {
         let services = Arc::clone(&self.services);
-        let LoginContext { service, remote, .. } = self.facts;
+        let facts = self.facts;
         let result = match checked.outcome {
             LoginOutcome::Ok(_) => "ok",
             LoginOutcome::BadCredentials => "credentials",
@@ -444,18 +446,7 @@ impl Backend {
             }
 
             let opened = match checked.outcome {
-                LoginOutcome::Ok(record) => match services.standby.refusal(service) {
-                    Some(why) => Err(LoginFailed::Unavailable(why.into())),
-                    None => {
-                        services.record_login(&record, service);
-                        services.events.publish(
-                            config::EventKind::Login,
-                            record.user.as_str(),
-                            || serde_json::json!({ "protocol": service, "remote": remote }),
-                        );
-                        services.open_for_session(&record).await
-                    }
-                },
+                LoginOutcome::Ok(record) => services.admit_login(&record, &facts).await,
                 LoginOutcome::BadCredentials | LoginOutcome::Disabled => Err(LoginFailed::Credentials),
                 LoginOutcome::TemporaryFailure(reason) => Err(LoginFailed::Unavailable(reason)),
                 LoginOutcome::PlaintextForbidden => Err(LoginFailed::PlaintextForbidden),
@@ -522,6 +513,10 @@ impl Backend {
         let services = self.is_owner_on_imap().then(|| Arc::clone(&self.services));
         self.services.shares.note_activity(account.id);
         let virtual_use = self.virtual_use_for(&request);
+        let removal = PendingRemoval::of(&account, &request).map(|removal| {
+            let guest = self.guest.as_ref().map(|guest| guest.user.clone());
+            removal.by(self.facts.service, Some(self.facts.remote.to_string()), guest)
+        });
 
         Box::pin(async move {
             let send = |request| send_request(Arc::clone(&account), services.clone(), request);
@@ -529,6 +524,9 @@ impl Backend {
                 Some(virtual_use) => Box::pin(virtual_use.request(&account, request, send)).await,
                 None => send(request).await,
             };
+            if let Some(removal) = removal {
+                removal.record(&response);
+            }
             (ticket, BackendStep::Answer(BackendReply::Account(response)))
         })
     }
@@ -578,9 +576,16 @@ impl Backend {
 
     fn find_recipient(&self, ticket: Ticket, address: String) -> BackendFuture {
         let services = Arc::clone(&self.services);
-        Box::pin(
-            async move { (ticket, BackendStep::Recipient(services.find_recipient(&address, "lmtp").await)) },
-        )
+        let remote = self.facts.remote;
+        Box::pin(async move {
+            let found = services.find_recipient(&address, "lmtp").await;
+            if let Err(refused) = &found {
+                let why = if let RecipientRefused::Unavailable(why) = refused { why } else { "no such user" };
+                let activity = Activity::new(ActivityKind::DeliveryRefused, &address);
+                Activity { remote: Some(remote.to_string()), why: Some(why.to_owned()), ..activity }.record();
+            }
+            (ticket, BackendStep::Recipient(found))
+        })
     }
 
     fn deliver(
@@ -673,6 +678,30 @@ impl Services {
             .await
             .map_err(unavailable)?
             .ok_or(RecipientRefused::UnknownUser)
+    }
+
+    /// Opens the account of a user whose credentials are right.
+    async fn admit_login(
+        &self,
+        record: &UserRecord,
+        facts: &LoginContext,
+    ) -> Result<LocatedAccount, LoginFailed> {
+        let LoginContext { service, remote, .. } = *facts;
+        let user = record.user.as_str();
+        let opened = match self.standby.refusal(service) {
+            Some(why) => Err(LoginFailed::Unavailable(why.into())),
+            None => {
+                self.record_login(record, service);
+                let details = || serde_json::json!({ "protocol": service, "remote": remote });
+                self.events.publish(config::EventKind::Login, user, details);
+                self.open_for_session(record).await
+            }
+        };
+
+        if let Err(failed) = &opened {
+            record_refused_login(user, service, remote, failed);
+        }
+        opened
     }
 
     /// Locates an authenticated user's account. Waits if the account currently has no owner.
@@ -776,6 +805,24 @@ async fn send_request(
         let _ = tokio::time::timeout(IMAP_SCRIPTS_WAIT, task).await;
     }
     Ok(response)
+}
+
+/// For a login whose credentials were right.
+fn record_refused_login(user: &str, service: &str, remote: IpAddr, failed: &LoginFailed) {
+    let why = match failed {
+        LoginFailed::TooManySessions => "the user has too many sessions",
+        LoginFailed::Unavailable(why) => why,
+        LoginFailed::Credentials | LoginFailed::MechanismUnavailable | LoginFailed::PlaintextForbidden => {
+            return;
+        }
+    };
+    let activity = Activity {
+        service: Some(service.to_owned()),
+        remote: Some(remote.to_string()),
+        why: Some(format!("the password was right, but {why}")),
+        ..Activity::new(ActivityKind::LoginRefused, user)
+    };
+    activity.record();
 }
 
 fn login_error(failed: RoutingError) -> LoginFailed {

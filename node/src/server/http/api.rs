@@ -95,6 +95,11 @@ async fn handle(
     remote: SocketAddr,
     request: Request,
 ) -> Result<Json<Value>, ApiError> {
+    if client.scope != ApiScope::Admin && !route.endpoint.scopes.contains(&client.scope) {
+        let why = format!("a token of the scope {} may not do this", client.scope.name());
+        return Err(ApiError(StatusCode::FORBIDDEN, why));
+    }
+
     let arguments = read_arguments(route, request).await?;
     let mut parameters = json!({});
     for parameter in &route.parameters {
@@ -108,7 +113,11 @@ async fn handle(
     }
 
     let node = super::running(&startup).await.map_err(|(status, why)| ApiError(status, why))?;
-    let call = ApiCall { context: AdminContext::in_process(node), user: user.cloned().unwrap_or_default() };
+    let call = ApiCall {
+        context: AdminContext::in_process(node),
+        user: user.cloned().unwrap_or_default(),
+        client: client.clone(),
+    };
     let reply = (route.handler)(call, parameters).await;
 
     if route.endpoint.method != "GET" {

@@ -19,6 +19,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         on_site(post("/backups/check", "Read and verify all backups"), || CheckBackups),
         on_site(post("/backups/prune", "Remove the backups that have expired"), || PruneBackups),
         get("/accounts/{user}/backups", "List the backups of a present or former name")
+            .for_helpdesk()
             .handler(ListBackups::COMMAND, list),
         post("/accounts/{user}/backups", "Back up an account")
             .account(|NoParameters {}| Ok(BackUpAccount { force: false })),

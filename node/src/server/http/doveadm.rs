@@ -177,8 +177,11 @@ async fn serve(startup: Startup, client: ApiClient, remote: SocketAddr, body: By
             continue;
         };
 
-        let result = if is_change && client.scope == ApiScope::Read {
-            Err(AdminError::new(ErrorKind::NotPermitted, "this token may only read"))
+        let result = if client.scope == ApiScope::Helpdesk || (is_change && client.scope == ApiScope::Read) {
+            Err(AdminError::new(
+                ErrorKind::NotPermitted,
+                "the scope of this token does not allow this command",
+            ))
         } else {
             call.run(command).await
         };

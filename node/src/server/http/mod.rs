@@ -1,10 +1,13 @@
-//! The HTTP server on `listen.admin_http`: metrics, health checks, the dashboard, the management API and doveadm's.
+//! The HTTP server on `listen.admin_http`: metrics, health checks, the dashboard, the console, the management API and
+//! doveadm's.
 
 pub mod access;
 mod api;
 mod backup_routes;
+mod console;
 mod dashboard;
 mod doveadm;
+mod helpdesk_routes;
 mod listener;
 mod openapi;
 mod parameters;
@@ -48,6 +51,7 @@ pub(super) fn routes(startup: Startup, tokens: &Arc<Tokens>) -> Router {
         .route("/healthz", get("ok\n"))
         .route("/readyz", get(ready));
     access::guard(pages.with_state(startup.clone()), Arc::clone(tokens))
+        .route("/console", get(console::page))
         .merge(doveadm::routes(startup.clone(), Arc::clone(tokens)))
         .nest(api::PREFIX, api::routes(startup, Arc::clone(tokens)))
 }

@@ -1,5 +1,6 @@
 //! The API's routes for restores. An incomplete restore is an error. `--from` is left out, because it names a path.
 
+use config::ApiScope;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -7,13 +8,14 @@ use super::route::{ApiCall, ApiRoute, post};
 use crate::admin::moment::Moment;
 use crate::admin::restore::report::RestoreReport;
 use crate::admin::restore::{Restore, RestoreOptions};
-use crate::admin::{AdminError, SiteOperation as _};
+use crate::admin::{AdminError, ErrorKind, SiteOperation as _};
 
 pub(super) fn routes() -> Vec<ApiRoute> {
     vec![
         post("/restore", "Restore the catalog and all accounts from their backups")
             .handler(Restore::COMMAND, restore),
         post("/accounts/{user}/restore", "Restore an account from its backup")
+            .for_helpdesk()
             .handler(Restore::COMMAND, restore),
     ]
 }
@@ -38,6 +40,14 @@ struct RestoreParameters {
 }
 
 async fn restore(call: ApiCall, given: RestoreParameters) -> Result<RestoreReport, AdminError> {
+    // The mail of a deleted account can be another person's.
+    if call.client.scope == ApiScope::Helpdesk
+        && (given.mailbox.is_none() || given.deleted || given.accept_loss)
+    {
+        let why = "the help desk may restore only a named mailbox, and not that of a deleted account";
+        return Err(AdminError::new(ErrorKind::NotPermitted, why));
+    }
+
     let options = RestoreOptions {
         at: given.at,
         mailbox: given.mailbox.into_iter().collect(),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use config::ApiScope;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use schemars::JsonSchema;
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 use super::openapi::{reply_schema, request_schema};
 use super::parameters::Parameter;
 use crate::admin::{AccountOperation, AdminContext, AdminError, SiteOperation};
+use crate::context::tokens::ApiClient;
 
 const PAGE_DEFAULT: usize = 100;
 
@@ -20,6 +22,8 @@ pub(super) struct Endpoint {
     pub(super) method: &'static str,
     pub(super) path: &'static str,
     pub(super) summary: &'static str,
+    /// The scopes other than `admin` that may use it.
+    pub(super) scopes: &'static [ApiScope],
 }
 
 pub(super) struct ApiRoute {
@@ -39,21 +43,37 @@ pub(super) struct ApiCall {
     pub(super) context: AdminContext,
     /// The `{user}` of the path, or empty.
     pub(super) user: String,
+    pub(super) client: ApiClient,
 }
 
 pub(super) fn get(path: &'static str, summary: &'static str) -> Endpoint {
-    Endpoint { method: "GET", path, summary }
+    Endpoint { method: "GET", path, summary, scopes: &[ApiScope::Read] }
 }
 
 pub(super) fn post(path: &'static str, summary: &'static str) -> Endpoint {
-    Endpoint { method: "POST", path, summary }
+    Endpoint { method: "POST", path, summary, scopes: &[] }
 }
 
 pub(super) fn delete(path: &'static str, summary: &'static str) -> Endpoint {
-    Endpoint { method: "DELETE", path, summary }
+    Endpoint { method: "DELETE", path, summary, scopes: &[] }
 }
 
 impl Endpoint {
+    /// Admits the scope `helpdesk` too.
+    pub(super) fn for_helpdesk(self) -> Self {
+        let scopes: &[_] = if self.scopes.is_empty() {
+            &[ApiScope::Helpdesk]
+        } else {
+            &[ApiScope::Read, ApiScope::Helpdesk]
+        };
+        Self { scopes, ..self }
+    }
+
+    /// For what tells who writes to a user.
+    pub(super) fn not_for_readers(self) -> Self {
+        Self { scopes: &[], ..self }
+    }
+
     /// Builds an operation from the parameters, and runs it on the account of the path's `{user}`.
     pub(super) fn account<P, O>(self, build: fn(P) -> Result<O, AdminError>) -> ApiRoute
     where

@@ -36,13 +36,16 @@ pub(super) static ROUTES: LazyLock<Vec<ApiRoute>> = LazyLock::new(|| {
         .chain(account_routes())
         .chain(super::backup_routes::routes())
         .chain(super::restore_routes::routes())
+        .chain(super::helpdesk_routes::routes())
         .collect()
 });
 
 fn site_routes() -> Vec<ApiRoute> {
     vec![
-        get("/health", "Get the site's verdict, as on the dashboard").site(|NoParameters {}| CheckSite),
-        get("/cluster", "Get the nodes of this site").site(|NoParameters {}| GetClusterStatus),
+        get("/health", "Get the site's verdict, as on the dashboard")
+            .for_helpdesk()
+            .site(|NoParameters {}| CheckSite),
+        get("/cluster", "Get the nodes of this site").for_helpdesk().site(|NoParameters {}| GetClusterStatus),
         post("/nodes/{id}/drain", "Start to move all accounts off a node")
             .site(|OneNode { id }| DrainNode { node: id, no_wait: true }),
         post("/nodes/{id}/undrain", "Let a node own accounts again")
@@ -53,6 +56,7 @@ fn site_routes() -> Vec<ApiRoute> {
         post("/nodes/{id}/remove", "Drain a node and remove it from the site")
             .site(|OneNode { id }| RemoveNode { node: id, force: false }),
         get("/replication", "List each node's view of the peer sites")
+            .for_helpdesk()
             .handler(GetReplicationStatus::COMMAND, replication),
         post("/replication/{site}/pause", "Pause replication with a site")
             .site(|pause: PauseReplication| pause),
@@ -62,15 +66,17 @@ fn site_routes() -> Vec<ApiRoute> {
             .site(|OneSite { site }| PromoteSite(RoleChange { site, dry_run: false })),
         post("/replication/{site}/demote", "Return this site to standby")
             .site(|OneSite { site }| DemoteSite(RoleChange { site, dry_run: false })),
-        get("/sessions", "List the sessions on all nodes").handler(ListSessions::COMMAND, sessions),
+        get("/sessions", "List the sessions on all nodes")
+            .for_helpdesk()
+            .handler(ListSessions::COMMAND, sessions),
         get("/holds", "List the legal holds").handler(ListHolds::COMMAND, holds),
-        get("/accounts", "List the accounts").handler(ListAccounts::COMMAND, accounts),
+        get("/accounts", "List the accounts").for_helpdesk().handler(ListAccounts::COMMAND, accounts),
     ]
 }
 
 fn account_routes() -> Vec<ApiRoute> {
     vec![
-        get("/accounts/{user}", "Get an account").handler(ListAccounts::COMMAND, account),
+        get("/accounts/{user}", "Get an account").for_helpdesk().handler(ListAccounts::COMMAND, account),
         delete("/accounts/{user}", "Delete an account's mail at all sites; the user database is not changed")
             .account(|NoParameters {}| Ok(DeleteAccount)),
         post("/accounts/{user}/merge", "Move an account's mail into another account, and delete it")
@@ -86,29 +92,39 @@ fn account_routes() -> Vec<ApiRoute> {
             "Record that an account's files were restored, so that no UID is reused",
         )
         .account(|NoParameters {}| Ok(MarkRestored)),
-        post("/accounts/{user}/kick", "Disconnect a user's sessions").handler(KickUser::COMMAND, kick),
-        get("/accounts/{user}/quota", "Get the usage and limits").account(|NoParameters {}| Ok(GetQuota)),
+        post("/accounts/{user}/kick", "Disconnect a user's sessions")
+            .for_helpdesk()
+            .handler(KickUser::COMMAND, kick),
+        get("/accounts/{user}/quota", "Get the usage and limits")
+            .for_helpdesk()
+            .account(|NoParameters {}| Ok(GetQuota)),
         post("/accounts/{user}/quota/recalc", "Rescan the account and get its usage")
             .account(|NoParameters {}| Ok(RecalcQuota)),
-        get("/accounts/{user}/mailboxes", "List the mailboxes").handler(GetMailboxStatus::COMMAND, mailboxes),
+        get("/accounts/{user}/mailboxes", "List the mailboxes")
+            .for_helpdesk()
+            .handler(GetMailboxStatus::COMMAND, mailboxes),
         post("/accounts/{user}/mailboxes", "Create and subscribe to a mailbox").account(create_mailbox),
         delete("/accounts/{user}/mailboxes/{name}", "Delete a mailbox").account(|OneMailbox { name }| {
             Ok(DeleteMailboxes { names: vec![parse_name(&name)?], ..Default::default() })
         }),
         post("/accounts/{user}/mailboxes/{name}/rename", "Rename a mailbox").account(rename_mailbox),
         post("/accounts/{user}/undelete-mailbox", "Restore a deleted mailbox")
+            .for_helpdesk()
             .account(|OneMailbox { name }| Ok(UndeleteMailbox { wanted: name, new_name: None })),
         post("/accounts/{user}/undo", "Bring back the mail that was removed since a time")
+            .for_helpdesk()
             .account(|undo: UndoRemovals| Ok(undo)),
         post("/accounts/{user}/subscriptions", "Subscribe to a mailbox")
             .account(|OneMailbox { name }| Ok(SubscribeMailboxes { names: vec![parse_name(&name)?] })),
         delete("/accounts/{user}/subscriptions/{name}", "Unsubscribe from a mailbox")
             .account(|OneMailbox { name }| Ok(UnsubscribeMailboxes { names: vec![parse_name(&name)?] })),
         get("/accounts/{user}/passwords", "List the app passwords")
+            .for_helpdesk()
             .handler(ListPasswords::COMMAND, passwords),
         post("/accounts/{user}/passwords", "Create an app password, which is shown only once")
             .account(add_password),
         delete("/accounts/{user}/passwords/{label}", "Revoke an app password")
+            .for_helpdesk()
             .account(|revoke: RevokePassword| Ok(revoke)),
         post("/accounts/{user}/hold", "Set a legal hold").account(|set: SetHold| Ok(set)),
         post("/accounts/{user}/hold/release", "Release a legal hold")

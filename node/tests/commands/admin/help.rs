@@ -4,6 +4,9 @@ use crate::fixtures::node::run;
 
 const COMMANDS: &[&[&str]] = &[
     &["demo"],
+    &["init"],
+    &["invite"],
+    &["join"],
     &["serve"],
     &["config", "check"],
     &["config", "show"],
@@ -22,6 +25,7 @@ const COMMANDS: &[&[&str]] = &[
     &["dict", "set"],
     &["dict", "unset"],
     &["who"],
+    &["activity"],
     &["kick"],
     &["mailbox", "list"],
     &["mailbox", "status"],
@@ -91,6 +95,7 @@ const COMMANDS: &[&[&str]] = &[
     &["cluster", "move"],
     &["cluster", "declare-dead"],
     &["cluster", "rebuild"],
+    &["cluster", "recover"],
     &["replication", "status"],
     &["replication", "retry"],
     &["replication", "conflicts"],
@@ -98,6 +103,7 @@ const COMMANDS: &[&[&str]] = &[
     &["replication", "resume"],
     &["replication", "promote"],
     &["replication", "demote"],
+    &["replication", "remove"],
     &["completions"],
     &["man"],
 ];

@@ -136,17 +136,21 @@ fn the_alerts_and_the_grafana_panels_are_valid_and_use_existing_metrics() {
 
 #[test]
 #[ignore = "soak: it needs TypeScript and oxlint"]
-fn the_script_of_the_dashboard_passes_its_checks() {
+fn the_scripts_of_the_dashboard_and_the_console_pass_their_checks() {
     let Some(packages) = installed("javascript") else { return };
-    for (tool, flags) in
-        [("tsc", "--noEmit --allowJs --checkJs --strict --target es2022"), ("oxlint", "--deny-warnings")]
-    {
-        output(
-            Command::new(packages.join("node_modules/.bin").join(tool))
-                .args(flags.split(' '))
-                .arg("src/server/http/dashboard/refresh.js")
-                .current_dir(env!("CARGO_MANIFEST_DIR")),
-        )
-        .ok();
+    let console = ["page", "api", "user", "site", "main"].map(|name| format!("console/{name}.js"));
+    // The console's files are one script, and the linter sees one at a time.
+    let whole = tempfile::Builder::new().suffix(".js").tempfile().unwrap();
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/server/http");
+    let text = console.map(|name| std::fs::read_to_string(directory.join(name)).unwrap()).concat();
+    std::fs::write(whole.path(), text).unwrap();
+
+    for script in [&directory.join("dashboard/refresh.js"), whole.path()] {
+        for (tool, flags) in
+            [("tsc", "--noEmit --allowJs --checkJs --strict --target es2022"), ("oxlint", "--deny-warnings")]
+        {
+            let mut check = Command::new(packages.join("node_modules/.bin").join(tool));
+            output(check.args(flags.split(' ')).arg(script)).ok();
+        }
     }
 }

@@ -216,9 +216,15 @@ fn the_demo_prints_its_addresses_and_credentials() {
     // The demo stops cleanly although its standard output is closed.
     assert_eq!(eventually("the demo ends", || child.try_wait().unwrap()).code(), Some(0));
     let text = lines.join("\n");
-    for output in
-        ["at site b", "IMAP   127.0.0.1:", "self-made", "Hello from the demo", "password", "demo.json"]
-    {
+    for output in [
+        "at site b",
+        "IMAP   127.0.0.1:",
+        "self-made",
+        "Hello from the demo",
+        "password",
+        "demo.json",
+        "/console and sign in with",
+    ] {
         assert!(text.contains(output), "{output} in\n{text}");
     }
 }

@@ -47,13 +47,17 @@ fn fail2ban_finds_only_the_address_of_the_client() {
 #[test]
 fn the_shell_scripts_pass_shellcheck() {
     if has_tool("/usr/bin/shellcheck") {
-        output(Command::new("shellcheck").args(["postinst", "prerm", "test-install"]).current_dir(PACKAGING));
+        output(
+            Command::new("shellcheck")
+                .args(["postinst", "prerm", "test-install", "test-cluster"])
+                .current_dir(PACKAGING),
+        );
     }
 }
 
 #[test]
 #[ignore = "soak: it compresses the binary twice"]
-fn the_installed_package_serves_mail() {
+fn the_installed_package_serves_mail_and_forms_the_cluster_of_the_manual() {
     let (xtask, directory) = (Path::new(ROOST).with_file_name("xtask"), tempfile::tempdir().unwrap());
     if !has_root() || !has_tool(xtask.to_str().unwrap()) || !has_tool("/usr/bin/systemd-analyze") {
         return;
@@ -65,6 +69,11 @@ fn the_installed_package_serves_mail() {
         Command::new("sh").arg(format!("{PACKAGING}/test-install")).arg(directory.path().join("dist")),
     );
     assert!(fetched.contains("Subject: packaged"), "{fetched}");
+
+    let printed = output(
+        Command::new("sh").arg(format!("{PACKAGING}/test-cluster")).arg(directory.path().join("dist")),
+    );
+    assert!(printed.contains("\n15 commands, and "), "{printed}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use crate::admin::AdminError;
 use crate::admin::cluster::members::{
     AddNode, DeadNode, DeclareNodeDead, DrainNode, FinishedDrain, MakeLeader, NodeAdded, NodeDraining,
-    NodeRemoved, RemoveNode, UndrainNode,
+    NodeRemoved, RemoveNode, UndrainNode, with_majority,
 };
 use crate::admin::cluster::status::find_node;
 use crate::cli::exit::Exit;
@@ -58,9 +58,22 @@ pub(crate) enum ClusterCommand {
     /// mail.root and exits with 65 if any is unreadable. Afterwards start this node, and start the others
     /// with an empty node.state_dir.
     Rebuild,
+    /// Make this node the whole site, when the majority is gone for good
+    ///
+    /// Stop this node and any other that is left, then run this with its --config FILE. It reads every journal below
+    /// mail.root and exits with 65 if any is unreadable. Afterwards start this node. Former members cannot serve again
+    /// until they are added as new ones.
+    Recover(RecoverArgs),
     /// Create certificates for connections between nodes
     #[command(subcommand)]
     Pki(super::cluster::pki::PkiCommand),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RecoverArgs {
+    /// Confirm that the other members are gone for good
+    #[arg(long, required = true)]
+    yes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -140,11 +153,13 @@ pub(crate) async fn run(context: &Context, command: ClusterCommand) -> Result<Ex
             let node = of.id(context).await?;
             context.on_site(MakeLeader { node }, |_| format!("node {node} leads\n")).await
         }
-        ClusterCommand::Move(args) => move_account::run(context, &args).await,
+        ClusterCommand::Move(args) => {
+            with_majority(&context.running.locking, move_account::run(context, &args)).await
+        }
         ClusterCommand::DeclareDead(DeadArgs { of, .. }) => {
             context.on_site(DeclareNodeDead { node: of.id(context).await? }, dead_text).await
         }
-        ClusterCommand::Rebuild | ClusterCommand::Pki(_) => {
+        ClusterCommand::Rebuild | ClusterCommand::Recover(_) | ClusterCommand::Pki(_) => {
             Err(AdminError::usage("this command does not run inside a node"))
         }
     }
@@ -170,13 +185,12 @@ fn removed_text(NodeRemoved { node, left, .. }: &NodeRemoved) -> String {
     text
 }
 
-fn draining_text(NodeDraining { node, buckets, finished, .. }: &NodeDraining) -> String {
+fn draining_text(NodeDraining { node, buckets, spare_vote, finished, .. }: &NodeDraining) -> String {
     let Some(FinishedDrain { moved, ms }) = finished else {
         return format!("node {node} is being emptied of {buckets} buckets\n");
     };
-    format!(
-        "node {node} owns nothing any more and can be stopped; {moved} buckets went to others in {ms} ms\n"
-    )
+    let outlook = if *spare_vote { " and can be stopped" } else { ", but its vote is needed" };
+    format!("node {node} owns nothing any more{outlook}; {moved} buckets went to others in {ms} ms\n")
 }
 
 fn dead_text(DeadNode { node, buckets }: &DeadNode) -> String {

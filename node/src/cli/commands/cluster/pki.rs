@@ -49,6 +49,9 @@ pub(crate) struct IssueArgs {
     /// Issue it for an edge, as S-edge-N.pem; such a certificate opens no account
     #[arg(long)]
     edge: bool,
+    /// Issue it for an arbiter, as S-arbiter-N.pem; such a certificate only votes
+    #[arg(long, conflicts_with = "edge")]
+    arbiter: bool,
     /// Where to put the files [default: DIR]
     #[arg(long, value_name = "DIR2")]
     out: Option<PathBuf>,
@@ -87,7 +90,11 @@ fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, AdminError> 
         certificate: read(fs, &args.directory.join(CA))?,
         key: read(fs, &args.directory.join(CA_KEY))?,
     };
-    let identity = PeerIdentity::new(&args.site, args.node, args.edge);
+    let identity = if args.arbiter {
+        PeerIdentity::arbiter(&args.site, args.node)
+    } else {
+        PeerIdentity::new(&args.site, args.node, args.edge)
+    };
     let pair = pki::issue(&ca, &identity, &args.addresses).map_err(|error| failure(&error))?;
 
     let out = args.out.as_ref().unwrap_or(&args.directory);
@@ -158,7 +165,7 @@ fn failure(error: &PkiError) -> AdminError {
     let exit = match error {
         PkiError::BadSite(_) | PkiError::BadNode | PkiError::BadAddress(_) => ErrorKind::Usage,
         PkiError::BadKey(_) | PkiError::Mismatch(_) => ErrorKind::Config,
-        PkiError::Failed(_) => ErrorKind::Software,
+        PkiError::BadPublicKey | PkiError::Failed(_) => ErrorKind::Software,
     };
     AdminError::new(exit, error.to_string())
 }

@@ -1,4 +1,4 @@
-//! `roost cluster rebuild` recreates a site's Raft state from the mail volume.
+//! `roost cluster rebuild` and `recover` recreate a site's Raft state from the mail volume.
 
 use serde_json::json;
 
@@ -6,19 +6,20 @@ use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
 use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::server::load_config;
+use crate::server::rebuild_cluster::Purpose;
 
-pub(crate) fn run(globals: &Globals, as_json: bool) -> Result<Exit, AdminError> {
+pub(crate) fn run(globals: &Globals, purpose: Purpose) -> Result<Exit, AdminError> {
     let config = load_config(&globals.config_file())
         .map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
     let mut report = |line: String| eprint_line(line);
-    let rebuilt = crate::server::rebuild_cluster::run(&config, &mut report)
+    let rebuilt = crate::server::rebuild_cluster::run(config, purpose, &mut report)
         .map_err(|error| AdminError::new(ErrorKind::Software, format!("{error:#}")))?;
 
     for (home, why) in &rebuilt.skipped {
         eprint_line(format_args!("skipped {}: {why}", home.display()));
     }
     let skipped = rebuilt.skipped.len();
-    if as_json {
+    if globals.json {
         print_line(json!({
             "incarnation": rebuilt.incarnation, "accounts": rebuilt.accounts, "empty": rebuilt.empty,
             "skipped": rebuilt.skipped.iter().map(|(home, why)| json!({ "home": home, "why": why })).collect::<Vec<_>>(),

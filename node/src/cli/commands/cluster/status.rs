@@ -56,6 +56,7 @@ fn summary(own: &OwnStatus) -> String {
 fn row(node: &MemberStatus) -> [String; 10] {
     let state = match &node.unreachable {
         Some(why) => format!("does not answer: {why}"),
+        None if node.arbiter => "arbiter".to_owned(),
         None if node.draining => "draining".to_owned(),
         None => node.why.as_deref().unwrap_or("ready").to_owned(),
     };

@@ -21,7 +21,7 @@ use crate::context::verdict::{
 use crate::server::startup::Startup;
 use crate::time;
 
-const STYLE: &str = include_str!("style.css");
+pub(super) const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = include_str!("refresh.js");
 
 pub(super) async fn page(State(startup): State<Startup>) -> Result<impl IntoResponse, Unavailable> {
@@ -40,7 +40,11 @@ pub(super) async fn page(State(startup): State<Startup>) -> Result<impl IntoResp
     let seen = format!("Seen from {} at {} UTC", node.name, time::format::text(time::unix_s()));
     let accounts = table(nodes.iter().flat_map(|node| node.accounts.clone()), "None.");
     let main = [
-        wrap("header", "", &(text("b", "", "Roost") + &text("span", "", seen))),
+        wrap(
+            "header",
+            "",
+            &(text("b", "", "Roost") + &text("span", "", seen) + "<a href=console>Console</a>"),
+        ),
         banner(&health),
         wrap("div", "sites", &sites(&node, nodes)),
         wrap("div", "cards", &cards.concat()),

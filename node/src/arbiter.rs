@@ -1,0 +1,103 @@
+//! A process with `node.role = "arbiter"`. It votes, and has no mail volume and no users.
+//!
+//! Its certificate admits it to the coordination service alone.
+
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Context, Result, anyhow};
+use axum::http::StatusCode;
+use axum::routing::get;
+use config::Config;
+use locking::{Arbiter, Peers};
+use nfs_compat::{DiskFs, Fs};
+use rpc::tls::NodeTls;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+
+use crate::frontend::key_files::KeyFiles;
+use crate::frontend::tls;
+use crate::roster::follower;
+use crate::server::sockets::Sockets;
+use crate::server::{Misconfigured, http, join_site, options, peer_listener};
+
+pub(crate) async fn serve(config: Config, sockets: Sockets, hangup: Signal) -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let (_end, ended) = watch::channel(false);
+
+    let config = follower::with_known_members(config);
+    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
+    let keys = Arc::new(sockets.keys);
+    let tls = peer_listener::tls(&config, &*fs, &keys).map_err(Misconfigured::of)?;
+    let handler = Arc::<locking::PeerHandler>::default();
+    let socket = sockets.peer.context("an arbiter needs listen.peer")?;
+    let address = peer_listener::serve_votes(socket, &config, &tls, Arc::clone(&handler), &ended)?;
+    tracing::info!(protocol = %"peer", %address, "listening");
+
+    let arbiter = Arc::new(OnceLock::new());
+    let name = options::node_name(&config);
+    let acceptor =
+        config.api.tls.then(|| tls::acceptor(&options::tls(&config, &name), fs.clone(), keys.clone()));
+    let acceptor = acceptor.transpose().map_err(Misconfigured::of)?.map(|(acceptor, _)| acceptor);
+    let routes = http::access::guard(routes(&arbiter), Arc::new(http::access::load_tokens(&config, &keys)?));
+    for address in http::listen(sockets.http, &routes, acceptor.as_ref(), &ended)? {
+        tracing::info!(protocol = %"admin_http", %address, "listening");
+    }
+
+    let site = peer_listener::site(&tls, &config, handler).context("an arbiter needs other members")?;
+    tokio::spawn(follow_site(config.clone(), tls, keys, Arc::clone(&site.peers), hangup));
+    let options = join_site::locking_options(&config, &fs, 0, Some(site))?;
+    let vote = async {
+        let started = Arbiter::start(options).await.context("the coordination service cannot start")?;
+        tracing::info!(node = %name, site = %config.cluster.site, role = "arbiter", "ready");
+        let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+        Err(anyhow!("the coordination service stopped: {}", arbiter.get_or_init(|| started).run().await))
+    };
+
+    let outcome = tokio::select! {
+        outcome = vote => outcome,
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    };
+    if let Some(arbiter) = arbiter.get() {
+        arbiter.shutdown().await;
+    }
+    tracing::info!("stopped");
+    outcome
+}
+
+/// Applies new members and certificates. SIGHUP reads the certificate files again.
+async fn follow_site(
+    mut config: Config,
+    tls: NodeTls,
+    keys: Arc<KeyFiles>,
+    peers: Arc<dyn Peers>,
+    mut hangup: Signal,
+) {
+    loop {
+        tokio::select! {
+            () = follower::next_change(&config, &tls) => {}
+            _ = hangup.recv() => {}
+        }
+
+        config = follower::with_known_members(config);
+        for member in config.cluster.member.iter() {
+            peers.set_address(member.id, &member.peer);
+        }
+        match peer_listener::tls(&config, &DiskFs::new(), &keys) {
+            Ok(renewed) => tls.replace(&renewed),
+            Err(error) => tracing::error!("certificates not reloaded: {error:#}"),
+        }
+    }
+}
+
+fn routes(arbiter: &Arc<OnceLock<Arbiter>>) -> axum::Router {
+    let ready = async |arbiter: axum::extract::State<Arc<OnceLock<Arbiter>>>| match arbiter.get() {
+        Some(arbiter) if arbiter.has_majority().await => Ok("ready\n"),
+        Some(_) | None => Err((StatusCode::SERVICE_UNAVAILABLE, "this arbiter is not part of a majority\n")),
+    };
+    axum::Router::new()
+        .route("/healthz", get("ok\n"))
+        .route("/readyz", get(ready))
+        .with_state(Arc::clone(arbiter))
+}

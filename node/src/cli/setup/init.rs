@@ -1,0 +1,129 @@
+//! `roost init` sets up the first node of a new site.
+
+use std::path::Path;
+
+use clap::Args;
+use config::{Config, NodeRole};
+use nfs_compat::DiskFs;
+use rpc::pki::{self, CertificateAndKey};
+use serde_json::json;
+use toml::Table;
+
+use super::draft::{self, Draft};
+use super::files::{NewFiles, Readers};
+use super::{MachineArgs, misconfigured};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::Globals;
+use crate::cli::exit::{Exit, print_line};
+use crate::roster::Member;
+use crate::roster::store::RosterStore;
+use crate::server::shared_settings::set;
+use crate::volume::{self, startup_check};
+
+/// As in the package's configuration, with the dashboard.
+const LISTENERS: [(&str, &str); 4] = [
+    ("listen.imap", "127.0.0.1:143"),
+    ("listen.lmtp", "127.0.0.1:24"),
+    ("listen.managesieve", "127.0.0.1:4190"),
+    ("listen.admin_http", "127.0.0.1:1080"),
+];
+
+/// Set up the first node of a new site, which can then invite others
+///
+/// Writes the file that --config names, and the site's CA to the directory pki beside it. A file that has been edited
+/// is not replaced. Start the node afterwards.
+#[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// The address at which other machines reach this node
+    #[arg(long, value_name = "HOST:PORT")]
+    address: String,
+    /// The name of the site
+    #[arg(long, value_name = "NAME", default_value = "a")]
+    site: String,
+    #[command(flatten)]
+    machine: MachineArgs,
+}
+
+pub(crate) fn run(args: &InitArgs, globals: &Globals) -> Result<Exit, AdminError> {
+    let file = globals.config_file();
+    draft::check_unedited(&file)?;
+
+    let mut settings = Table::new();
+    set(&mut settings, "cluster.site", args.site.as_str());
+    set(&mut settings, "node.sandbox", true);
+    for (key, address) in LISTENERS {
+        set(&mut settings, key, vec![address]);
+    }
+    let mut draft = Draft::new(&file, NodeRole::Full, settings, &args.machine)?;
+    draft.set("listen.peer", draft::resolve(&args.address)?.to_string());
+    if args.machine.users.is_none() {
+        draft.set_passwd_file("users".to_owned());
+    }
+    let config = draft.load()?;
+
+    let mut files = NewFiles::begin(&config, &draft.file)?;
+    files.make_mail_root(&config.mail.root)?;
+    let ca = write_ca(&mut files, &draft.file)?;
+    files.on_volume(|| check_no_other_node(&config, &ca))?;
+    files.check_volume(&config.mail.root)?;
+
+    for users in config.auth.passdb.iter().filter_map(|passdb| passdb.path.as_ref()) {
+        files.make_passwd_file(users, &config.mail.root)?;
+    }
+    files.write(&draft.file, &draft.text(), Readers::NodesGroup)?;
+    let own =
+        Member { id: config.node.id, address: args.address.clone(), is_arbiter: false, is_joining: false };
+    files.write_roster(&config, ca, |roster| roster.set_member(own.clone()))?;
+    files.keep()?;
+
+    print_line(if globals.json {
+        json!({ "config": draft.file, "site": config.cluster.site, "id": config.node.id }).to_string()
+    } else {
+        format!(
+            "{} is node 1 of site {}. Start it, and add machines with `roost invite`.",
+            draft.file.display(),
+            config.cluster.site
+        )
+    });
+    Ok(Exit::Ok)
+}
+
+/// Keeps the CA of an earlier run, which edges may know.
+pub(super) fn write_ca(files: &mut NewFiles, config_file: &Path) -> Result<CertificateAndKey, AdminError> {
+    let certificate = config_file.with_file_name("pki/ca.pem");
+    let key = config_file.with_file_name("pki/ca.key");
+    if let Some((certificate, key)) = files.read(&certificate).zip(files.read(&key)) {
+        return Ok(CertificateAndKey { certificate, key });
+    }
+
+    let ca = pki::make_ca().map_err(AdminError::internal)?;
+    files.write(&certificate, &ca.certificate, Readers::Everybody)?;
+    files.write(&key, &ca.key, Readers::Starter)?;
+    Ok(ca)
+}
+
+/// The tree must be new, or this node's alone.
+fn check_no_other_node(config: &Config, ca: &CertificateAndKey) -> Result<(), AdminError> {
+    let fs = DiskFs::new();
+    let root = &config.mail.root;
+    let is_served = volume::read(&fs, root, &config.cluster.site).map_err(misconfigured)?.is_some();
+    let is_served_by_other = is_served && startup_check::served_tree_id(&fs, config).is_none();
+
+    let ca = CertificateAndKey { certificate: ca.certificate.clone(), key: ca.key.clone() };
+    let store = RosterStore::open(std::sync::Arc::new(fs), config.clone(), Some(ca)).ok();
+    let is_alone = store.is_some_and(|store| {
+        let roster = store.current_or_first();
+        roster.sites.is_empty() && roster.members.iter().all(|member| member.id == config.node.id)
+    });
+    if is_alone && !is_served_by_other {
+        return Ok(());
+    }
+
+    Err(AdminError::new(
+        ErrorKind::CannotCreate,
+        format!(
+            "{} belongs to a site already. To add this machine, run `roost invite node` there and `roost join` here",
+            root.display()
+        ),
+    ))
+}

@@ -1,0 +1,231 @@
+//! Answers machines that want to join, and tells edges, the arbiter and peer sites what they need to know.
+//!
+//! Invariant: without a certificate, only an open invitation gets any answer but a refusal. The role is the one in the
+//! roster, whatever the caller claims.
+
+use std::sync::Arc;
+
+use nfs_compat::{DiskFs, Fs};
+use nix::unistd::{getegid, geteuid};
+use rpc::enrolment::{Caller, EnrolmentStream};
+use rpc::tree::{Handler as _, TreeView};
+use rpc::{PeerIdentity, pki};
+use serde::Serialize;
+
+use super::same_tree::TreeCheck;
+use super::shared_settings::SharedSettings;
+use crate::context::verdict::DAY_S;
+use crate::context::{NodeContext, settings};
+use crate::frontend::edge_protocol::{receive, send};
+use crate::roster::messages::{Admission, Applicant, Description, EXCHANGE_TIMEOUT, Offer, Request};
+use crate::roster::{InvitedRole, PeerSite, Roster, RosterRefusal};
+use crate::time;
+
+/// The certificate of an edge or an arbiter is valid for this long.
+const CERTIFICATE_S: i64 = 365 * DAY_S;
+/// It is renewed at this age, so that its holder can be switched off for most of a year.
+const RENEW_AFTER_S: i64 = 30 * DAY_S;
+
+#[derive(Clone)]
+pub(super) struct EnrolmentService {
+    pub(super) node: Arc<NodeContext>,
+    pub(super) tree: Arc<TreeCheck>,
+}
+
+impl EnrolmentService {
+    pub(super) async fn serve(self, connection: EnrolmentStream, remote: String) {
+        let EnrolmentStream { mut stream, caller } = connection;
+        let exchange = async {
+            let request = tokio::time::timeout(rpc::peer::HANDSHAKE_TIMEOUT, receive(&mut stream)).await??;
+            let reply = match request {
+                Request::Examine { token, marker } => self.examine(token, marker).await.and_then(to_json),
+                Request::Redeem { token, applicant } => {
+                    self.redeem(token, applicant, &remote).await.and_then(to_json)
+                }
+                Request::Describe => self.describe(caller).and_then(to_json),
+            };
+            if reply == Err(RosterRefusal::BadToken) {
+                tracing::warn!(%remote, "refused a token that is used, expired or unknown");
+            }
+            send(&mut stream, &reply).await
+        };
+
+        if let Ok(Err(error)) = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await {
+            tracing::debug!(%remote, %error, "an enrolment connection ended");
+        }
+    }
+
+    async fn examine(&self, token: String, marker: Option<u64>) -> Result<Offer, RosterRefusal> {
+        let node = &self.node;
+        node.refresh_roster().await?;
+        let role = node.roster.current_or_first().redeem(&token, time::unix_s())?;
+        self.check_majority()?;
+
+        let sees_marker = match marker {
+            Some(marker) => self.tree.find(marker).await.view == TreeView::Same,
+            None => false,
+        };
+        let shared = SharedSettings::for_role(&node.roster.file, &node.config_file, &role);
+        let shared =
+            shared.map_err(|error| RosterRefusal::Impossible(format!("node {}: {error:#}", node.name)))?;
+
+        let mut files = node.config.auth.passdb.iter().filter_map(|passdb| passdb.path.as_ref());
+        Ok(Offer {
+            unix_s: time::unix_s(),
+            uid: geteuid().as_raw(),
+            gid: getegid().as_raw(),
+            sees_marker,
+            has_users: files.any(|file| DiskFs::new().metadata(file).is_ok_and(|file| file.length > 0)),
+            settings: shared.table.to_string(),
+            withheld: shared.withheld,
+        })
+    }
+
+    fn check_majority(&self) -> Result<(), RosterRefusal> {
+        self.node.can_commit().map_err(|why| RosterRefusal::Unavailable(why.to_string()))
+    }
+
+    async fn redeem(
+        &self,
+        token: String,
+        applicant: Applicant,
+        remote: &str,
+    ) -> Result<Admission, RosterRefusal> {
+        let service = self.clone();
+        let address = applicant.address.clone();
+        let (role, admission) = self
+            .node
+            .change_roster(move |roster| {
+                let role = roster.redeem(&token, time::unix_s())?;
+                service.check_majority()?;
+                service.admit(roster, &role, &applicant).map(|admission| (role, admission))
+            })
+            .await?;
+
+        tracing::info!(target: replication::AUDIT, ?role, id = admission.id, address, remote, "a token was redeemed");
+        Ok(admission)
+    }
+
+    fn admit(
+        &self,
+        roster: &mut Roster,
+        role: &InvitedRole,
+        applicant: &Applicant,
+    ) -> Result<Admission, RosterRefusal> {
+        let node = &self.node;
+        let own = &node.config.cluster.site;
+        if *role != InvitedRole::Edge && !config::is_host_and_port(&applicant.address) {
+            return Err(RosterRefusal::Impossible("the address is not a host and a port".to_owned()));
+        }
+
+        let mut admission =
+            Admission { id: 1, ca: node.node_tls.own_ca(), ca_key: None, site: Description::default() };
+        match role {
+            InvitedRole::Node => {
+                admission.id = roster.admit_member(&applicant.address, role)?;
+                admission.ca_key = node.roster.ca.as_ref().map(|ca| ca.key.clone());
+            }
+            InvitedRole::Arbiter => {
+                admission.id = roster.admit_member(&applicant.address, role)?;
+                let identity = PeerIdentity::arbiter(own, admission.id);
+                admission.site.certificate = Some(self.certify(&identity, &applicant.public_key)?);
+                admission.site.members = members_for(roster, &identity);
+            }
+            InvitedRole::Edge => {
+                let highest_seen = node.monitoring.edges.lock().keys().last().copied();
+                admission.id = roster.admit_edge(highest_seen.unwrap_or(0))?;
+                let identity = PeerIdentity::new(own, admission.id, true);
+                admission.site.certificate = Some(self.certify(&identity, &applicant.public_key)?);
+                admission.site.members = members_for(roster, &identity);
+            }
+            InvitedRole::Site { name, slot, .. } => {
+                self.admit_site(roster, name, *slot, applicant)?;
+                admission.site.sites = self.sites_for(roster, name);
+            }
+        }
+        Ok(admission)
+    }
+
+    fn admit_site(
+        &self,
+        roster: &mut Roster,
+        name: &str,
+        slot: u8,
+        applicant: &Applicant,
+    ) -> Result<(), RosterRefusal> {
+        if self.node.replicator.links().any(|(site, is_up, _)| site == name && is_up) {
+            return Err(RosterRefusal::Impossible(format!("site {name} exists and is running")));
+        }
+        rpc::tls::fingerprint_of(&applicant.ca)
+            .map_err(|error| RosterRefusal::Impossible(error.to_string()))?;
+
+        let slot = roster.slot_for(name, Some(slot), &self.node.roster.file)?;
+        roster.set_site(PeerSite {
+            name: name.to_owned(),
+            slot,
+            ca: applicant.ca.clone(),
+            addresses: vec![applicant.address.clone()],
+            generation: roster.site(name).map_or(0, |earlier| earlier.generation) + 1,
+            is_removed: false,
+        });
+        Ok(())
+    }
+
+    fn certify(&self, identity: &PeerIdentity, public_key: &[u8]) -> Result<String, RosterRefusal> {
+        let impossible = |why: &dyn std::fmt::Display| RosterRefusal::Impossible(why.to_string());
+        let ca =
+            self.node.roster.ca.as_ref().ok_or_else(|| impossible(&"this node has no cluster.tls.ca_key"))?;
+        let expiry = (time::unix_s() + CERTIFICATE_S).unsigned_abs();
+        pki::certify(ca, identity, public_key, expiry).map_err(|error| impossible(&error))
+    }
+
+    /// This site, and its joined peers other than `asking`.
+    fn sites_for(&self, roster: &Roster, asking: &str) -> Vec<PeerSite> {
+        let full_nodes = roster.members.iter().filter(|member| !member.is_arbiter && !member.is_joining);
+        let own = PeerSite {
+            name: self.node.config.cluster.site.clone(),
+            slot: self.node.config.replication.slot,
+            ca: self.node.node_tls.own_ca(),
+            addresses: full_nodes.map(|member| member.address.clone()).collect(),
+            generation: 0,
+            is_removed: false,
+        };
+        roster.peer_sites().filter(|site| site.name != asking).cloned().chain([own]).collect()
+    }
+
+    fn describe(&self, caller: Option<Caller>) -> Result<Description, RosterRefusal> {
+        let unknown =
+            || RosterRefusal::Impossible("the caller does not belong to this site or to a peer".to_owned());
+        let Caller { identity, public_key, expiry } = caller.ok_or_else(unknown)?;
+        let roster = self.node.roster.current();
+
+        if let Some(peer) = self.node.roster.peer_sites().iter().find(|peer| peer.name == identity.site) {
+            return Ok(Description {
+                sites: roster.map(|roster| self.sites_for(&roster, &peer.name)).unwrap_or_default(),
+                settings: settings::for_site(&self.node.config, peer),
+                ..Description::default()
+            });
+        }
+
+        let roster = roster.ok_or_else(unknown)?;
+        let is_arbiter =
+            identity.is_arbiter() && roster.member(identity.node).is_some_and(|member| member.is_arbiter);
+        if identity.home_site() != self.node.config.cluster.site || !(identity.is_edge() || is_arbiter) {
+            return Err(unknown());
+        }
+
+        let is_due = expiry.is_some_and(|expiry| expiry - time::unix_s() < CERTIFICATE_S - RENEW_AFTER_S);
+        let certificate = is_due.then(|| self.certify(&identity, &public_key)).transpose()?;
+        Ok(Description { members: members_for(&roster, &identity), certificate, ..Description::default() })
+    }
+}
+
+/// An edge needs only the nodes that serve.
+fn members_for(roster: &Roster, caller: &PeerIdentity) -> Vec<crate::roster::Member> {
+    let members = roster.members.iter();
+    members.filter(|member| !caller.is_edge() || !(member.is_arbiter || member.is_joining)).cloned().collect()
+}
+
+fn to_json(reply: impl Serialize) -> Result<serde_json::Value, RosterRefusal> {
+    serde_json::to_value(reply).map_err(|error| RosterRefusal::Impossible(error.to_string()))
+}

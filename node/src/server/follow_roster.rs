@@ -1,0 +1,186 @@
+//! Applies the roster to a running node. The leader also makes joining members voters, and keeps the addresses of the
+//! peer sites up to date.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use config::Config;
+use locking::MemberChange;
+use nfs_compat::Fs;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{Misconfigured, peer_listener};
+use crate::context::NodeContext;
+use crate::frontend::key_files::KeyFiles;
+use crate::roster::messages::describe;
+use crate::roster::store::{self, RosterStore};
+use crate::roster::{Member, Roster};
+use crate::volume::startup_check;
+
+const REFRESH_EVERY: Duration = Duration::from_secs(2);
+const ADMIT_EVERY: Duration = Duration::from_millis(250);
+const ASK_PEERS_EVERY: Duration = Duration::from_secs(5);
+
+/// Held while the trusted CAs change, so that a reload does not drop a site that has just joined.
+pub(super) static TRUST_CHANGE: Mutex<()> = Mutex::new(());
+
+/// Reads the roster at a node's start. Blocking.
+pub fn open(file: Config, fs: Arc<dyn Fs>, keys: &KeyFiles) -> Result<Arc<RosterStore>> {
+    let open = || {
+        let ca = file.can_invite().then(|| peer_listener::authority(&file, &*fs, keys)).transpose()?;
+        let store = RosterStore::open(fs, file, ca)?;
+        ensure!(
+            store.current().is_some() || !store.file.cluster.joined,
+            "{} is missing, so this node does not know the members and peers of its site. Mount the mail volume. If \
+             it is lost, see docs/recover/when-a-site-is-lost.md",
+            store::directory(&store.file.mail.root).display()
+        );
+        Ok(Arc::new(store))
+    };
+    Ok(open().map_err(Misconfigured::of)?)
+}
+
+/// Fails for a node that has served, and has been removed since.
+pub(super) fn check_membership(store: &RosterStore, fs: &dyn Fs) -> Result<(), Misconfigured> {
+    let id = store.file.node.id;
+    if store.current().is_some_and(|roster| roster.member(id).is_some_and(|member| member.is_joining)) {
+        tracing::info!("this node has redeemed a token, so the site's leader adds it without a command");
+    }
+
+    let is_removed = store.current().is_some_and(|roster| roster.member(id).is_none());
+    if is_removed && startup_check::served_tree_id(fs, &store.file).is_some() {
+        return Err(Misconfigured(format!(
+            "node {id} is no longer a member of its site. To bring it back, empty node.state_dir, start it, and run \
+             `roost cluster add {id} --address HOST:PORT` on a member"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) async fn run(node: Arc<NodeContext>, ended: watch::Receiver<bool>) {
+    let mut over = ended.clone();
+    tokio::select! {
+        () = refresh(&node) => {}
+        () = apply_changes(&node, &ended) => {}
+        () = admit_members(&node) => {}
+        () = ask_peers(&node) => {}
+        _ = over.wait_for(|ended| *ended) => {}
+    }
+}
+
+async fn refresh(node: &NodeContext) {
+    let mut last_failure = None;
+    loop {
+        tokio::time::sleep(REFRESH_EVERY).await;
+        let failure = node.refresh_roster().await.err();
+        if let Some(why) = failure.as_ref().filter(|_| failure != last_failure) {
+            tracing::warn!("cannot read the site's roster: {why}");
+        }
+        last_failure = failure;
+    }
+}
+
+async fn apply_changes(node: &Arc<NodeContext>, ended: &watch::Receiver<bool>) {
+    let mut changes = node.roster.changes();
+    loop {
+        let roster = changes.borrow_and_update().clone();
+        if let Some(roster) = roster
+            && let Err(error) = apply(node, &roster, ended).await
+        {
+            tracing::error!("cannot apply the site's roster; trying again: {error:#}");
+            tokio::time::sleep(ASK_PEERS_EVERY).await;
+        } else if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn apply(node: &Arc<NodeContext>, roster: &Roster, ended: &watch::Receiver<bool>) -> Result<()> {
+    let config = roster.complete(&node.roster.file);
+    node.locking.set_members(peer_listener::addresses(&config), peer_listener::arbiter(&config));
+    for member in config.cluster.member.iter() {
+        node.services.router.update_address(member.id, &member.peer);
+    }
+
+    {
+        let _one_at_a_time = TRUST_CHANGE.lock();
+        roster.trust_peers(&node.roster.file, &node.node_tls)?;
+    }
+
+    let replicator = Arc::clone(&node.replicator);
+    let runtime = tokio::runtime::Handle::current();
+    let set_peers = move || {
+        // A new peer's channels need the runtime.
+        let _entered = runtime.enter();
+        replicator.set_peers(&config.replication.site)
+    };
+    node.services.threads.run_for_site(set_peers).await??;
+    node.replicator.start_added(node.clone(), ended);
+    Ok(())
+}
+
+fn leads(node: &NodeContext) -> bool {
+    node.locking.voter().is_leader() && node.locking.may_change()
+}
+
+async fn admit_members(node: &NodeContext) {
+    let mut changes = node.roster.changes();
+    loop {
+        let has_joining = |roster: &Option<Arc<Roster>>| {
+            roster.as_ref().is_some_and(|roster| roster.members.iter().any(|member| member.is_joining))
+        };
+        let Ok(Some(roster)) = changes.wait_for(has_joining).await.map(|roster| roster.clone()) else {
+            return;
+        };
+
+        for member in roster.members.iter().filter(|member| member.is_joining) {
+            if leads(node)
+                && node.locking.voter().is_answering(member.id).await
+                && let Err(error) = admit(node, member).await
+            {
+                tracing::warn!(node = member.id, "cannot add a joining node; trying again: {error:#}");
+                tokio::time::sleep(REFRESH_EVERY).await;
+            }
+        }
+        tokio::time::sleep(ADMIT_EVERY).await;
+    }
+}
+
+async fn admit(node: &NodeContext, member: &Member) -> Result<()> {
+    let id = member.id;
+    node.locking.change(MemberChange::Add { node: id, address: member.address.clone() }).await?;
+    node.change_roster(move |roster| {
+        roster
+            .members
+            .iter_mut()
+            .filter(|member| member.id == id)
+            .for_each(|member| member.is_joining = false);
+        Ok(())
+    })
+    .await?;
+
+    tracing::info!(target: replication::AUDIT, node = id, address = member.address, "a node has joined the site");
+    Ok(())
+}
+
+async fn ask_peers(node: &NodeContext) {
+    loop {
+        tokio::time::sleep(ASK_PEERS_EVERY).await;
+        let Some(roster) = node.roster.current().filter(|_| leads(node)) else { continue };
+
+        for peer in roster.peer_sites() {
+            let Some(told) = describe(&node.node_tls, &peer.name, &peer.addresses).await else { continue };
+            let name = peer.name.clone();
+            let store = Arc::clone(&node.roster);
+            let learn = move |roster: &mut Roster| {
+                roster.learn_from(&name, &told.sites, &store.file);
+                Ok(())
+            };
+            if let Err(why) = node.change_roster(learn).await {
+                tracing::debug!(site = peer.name, %why, "cannot record what a peer site has told");
+            }
+        }
+    }
+}

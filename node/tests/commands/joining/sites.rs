@@ -1,0 +1,139 @@
+//! Sites and edges that join while mail arrives.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::machine::Machine;
+use crate::fixtures::node::{ADA, eventually};
+
+#[test]
+fn nodes_a_site_and_an_edge_join_while_mail_arrives_and_outlive_the_first_node() {
+    let mut first = Machine::first();
+    first.deliver("0");
+    let mut open_session = first.log_in(ADA, "secret");
+
+    // The edge and site b join before the nodes that they have to learn of.
+    let is_done = AtomicBool::new(false);
+    let (others, count) = std::thread::scope(|scope| {
+        let sender = scope.spawn(|| {
+            let numbers = (1..).take_while(|_| !is_done.load(Ordering::Relaxed));
+            numbers.inspect(|number| first.deliver(&number.to_string())).map(|_| pause()).count()
+        });
+        let stops_sender = SetOnDrop(&is_done);
+        let others = ["edge", "site b", "node", "node"].map(|role| first.invite(role));
+        first.verdict(0, "3 of 3 nodes ready, site b is");
+        drop(stops_sender);
+        (others, sender.join().unwrap())
+    });
+    let [edge, mut b1, a2, a3] = others;
+    open_session.request("b NOOP", "b OK");
+    assert_eq!(first.log().matches(" ready ").count(), 1);
+
+    let mut sent: Vec<String> = (0..=count).map(|number| number.to_string()).collect();
+    b1.waits_for(&sent.iter().map(String::as_str).collect::<Vec<_>>());
+    eventually("the edge and site b know the last node", || {
+        let members = std::fs::read_to_string(edge.path("state/members.json")).unwrap();
+        let versions = std::fs::read_dir(b1.path("mail/.roost/roster")).unwrap();
+        let rosters: String =
+            versions.filter_map(|file| std::fs::read_to_string(file.unwrap().path()).ok()).collect();
+        [members, rosters].iter().all(|text| text.contains(&a3.peer.to_string())).then_some(())
+    });
+
+    first.kill();
+    b1.kill();
+    b1.start();
+    eventually("site b takes mail", || b1.accepts(ADA, "from b").then_some(()));
+    sent.push("from b".to_owned());
+    a2.waits_for(&sent.iter().map(String::as_str).collect::<Vec<_>>());
+    let selected = edge.log_in(ADA, "secret").request("b SELECT INBOX", "b OK");
+    assert!(selected.contains(&format!("* {} EXISTS", sent.len())), "{selected}");
+}
+
+/// Leaves the processor to the nodes.
+fn pause() {
+    std::thread::sleep(std::time::Duration::from_millis(100));
+}
+
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_third_site_meets_the_second_and_a_removed_site_gets_no_more_mail() {
+    let a = Machine::first();
+    a.deliver("one");
+    let b = a.invite("site b");
+    b.waits_for(&["one"]);
+    assert!(a.roost("invite site b").fails(65).contains("is running"));
+
+    let c = a.invite("site c --standby");
+    c.waits_for(&["one"]);
+    assert!(!c.accepts(ADA, "at the standby"));
+    b.verdict(0, "site c is");
+
+    for site in [&a, &b] {
+        site.roost("replication remove c --yes").ok();
+        eventually("site c is gone", || {
+            (!site.roost("replication status --json").ok().contains("\"c\"")).then_some(())
+        });
+    }
+    a.deliver("two");
+    b.waits_for(&["one", "two"]);
+    assert!(!a.verdict(0, "site b is").contains("site c"));
+    assert_eq!(c.subjects(), ["one"]);
+}
+
+#[test]
+fn a_lost_site_does_not_start_empty_and_joins_again() {
+    let mut a = Machine::first();
+    let b = a.invite("site b");
+    a.deliver("one");
+    b.waits_for(&["one"]);
+
+    a.kill();
+    for directory in ["mail", "state"] {
+        std::fs::remove_dir_all(a.path(directory)).unwrap();
+    }
+    a.launch();
+    assert_eq!(a.exit_code(), Some(78));
+    assert!(a.log().contains("does not know the members and peers"), "{}", a.log());
+
+    b.verdict(1, "site a is cut off");
+    let again = b.invite("site a");
+    again.waits_for(&["one"]);
+    again.deliver("two");
+    b.waits_for(&["one", "two"]);
+}
+
+#[test]
+fn the_verdict_names_a_setting_in_which_the_sites_differ() {
+    let a = Machine::first();
+    let b = a.enrol("site b");
+    b.configure("[acl]\nprivate_seen = true");
+    let b = b.started();
+
+    a.verdict(1, "sites a and b differ in acl.private_seen");
+    b.verdict(1, "sites b and a differ in acl.private_seen");
+}
+
+#[test]
+fn a_policy_in_the_file_restricts_a_site_that_joins() {
+    let mut a = Machine::initialized(None);
+    a.configure("[[replication.site]]\nname = \"b\"\nslot = 5\nusers = [\"grace@example.org\"]");
+    a.start();
+    a.deliver("for ada");
+    assert!(a.accepts("grace@example.org", "for grace"));
+
+    let b = a.invite("site b");
+    eventually("Grace's mail arrives", || {
+        b.roost("fetch grace@example.org hdr.subject mailbox INBOX")
+            .stdout
+            .contains("for grace")
+            .then_some(())
+    });
+    assert!(b.config_text().contains("slot = 5") && b.subjects().is_empty());
+    a.verdict(1, "differ in replication.site.users");
+}

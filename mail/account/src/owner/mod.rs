@@ -110,6 +110,8 @@ struct ReplicationState {
     peer_visible: Option<(SiteId, VisibleVersion)>,
     /// True if peers may have operations of this replica that a rollback lost here ([`crate::owner::replica::rollback`]).
     suspects_rollback: bool,
+    /// True if the account had no peer at the last batch.
+    was_alone: bool,
     /// True once a peer has returned operations that this site had lost.
     recovers_own_operations: bool,
     /// How long to wait for the bodies of merged messages, as a deadline in UNIX milliseconds
@@ -201,6 +203,7 @@ impl Owner {
                 peer_versions: BTreeMap::new(),
                 peer_visible: None,
                 suspects_rollback,
+                was_alone: setup.sites.count() == 0,
                 recovers_own_operations: false,
                 bodies_deadline_ms: 0,
                 conflicts: Conflicts::default(),
@@ -244,6 +247,7 @@ impl Owner {
     pub fn commit(&mut self, now: Now, batch: Vec<Request>) -> Vec<Result<AccountResponse, Refused>> {
         self.wake(now);
         self.resume_postponed(now);
+        self.follow_first_peer(now);
         self.prepare_for(now, &batch);
         self.adopt_for(now, &batch);
 

@@ -5,7 +5,7 @@ use super::with_tokens;
 use crate::fixtures::node::{ADA, connect_tcp, eventually, run};
 use crate::joining::machine::Machine;
 
-const MARKUP: &str = "<img src=x onerror=document.title='owned'>";
+const MARKUP: &str = "<img src=x onerror=alert(1)>";
 
 fn sign_in(browser: &mut Browser, machine: &Machine, scope: &str) {
     browser.open(&format!("http://{}/console", machine.http));

@@ -87,6 +87,29 @@ fn a_third_site_meets_the_second_and_a_removed_site_gets_no_more_mail() {
 }
 
 #[test]
+fn a_folder_made_between_two_peers_takes_mail_once_the_second_has_joined() {
+    let a = Machine::first();
+    a.deliver("one");
+    let b = a.invite("site b");
+    b.waits_for(&["one"]);
+    b.deliver("two");
+    a.waits_for(&["one", "two"]);
+
+    a.roost("replication remove b --yes").ok();
+    a.verdict(0, "1 of 1 nodes ready. ");
+    let mut imap = a.log_in(ADA, "secret");
+    imap.request("b CREATE Between", "b OK");
+
+    let c = a.invite("site c");
+    c.waits_for(&["one", "two"]);
+    imap.request("c SELECT INBOX", "c OK");
+    imap.request("d COPY 1 Between", "d OK [COPYUID");
+    eventually("site c shows the copy", || {
+        c.roost(&format!("fetch {ADA} hdr.subject mailbox Between")).stdout.contains("one").then_some(())
+    });
+}
+
+#[test]
 fn a_lost_site_does_not_start_empty_and_joins_again() {
     let mut a = Machine::first();
     let b = a.invite("site b");

@@ -293,7 +293,9 @@ impl Owner {
     pub(crate) fn declare_home(&mut self, stamp: Stamp, mailbox: MailboxId) {
         let Ok(uid_validity) = self.uid_validity(mailbox) else { return };
         let Some(known) = self.image.state.mailbox(mailbox) else { return };
-        if self.has_no_peers() || known.home(uid_validity).is_some() {
+        // An account whose peers were removed needs a home now, because `declare_homes` will skip it.
+        let was_never_shared = self.has_no_peers() && !self.has_peer_operations();
+        if was_never_shared || known.home(uid_validity).is_some() {
             return;
         }
 
@@ -331,6 +333,16 @@ impl Owner {
             for mailbox in mine {
                 self.declare_home(stamp, mailbox);
             }
+        }
+    }
+
+    /// Declares the homes if the first peer has joined while the account was open.
+    pub(crate) fn follow_first_peer(&mut self, now: Now) {
+        let is_alone = self.has_no_peers();
+        let was_alone = std::mem::replace(&mut self.replication.was_alone, is_alone);
+        if was_alone && !is_alone && self.is_healthy() {
+            self.declare_homes(now);
+            self.finish_batch(now, Vec::new());
         }
     }
 

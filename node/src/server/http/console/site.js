@@ -3,13 +3,16 @@
 /** @type {Record<string, [string, string]>} */
 const VERDICTS = { well: ["ok", "All is well"], degraded: ["warn", "Degraded"], failing: ["bad", "Failing"] };
 
+/** The text between backticks is a command. @type {(text: string) => HTMLElement} */
+const nextStep = (text) => paragraph(...text.split("`").map((part, index) => (index % 2 ? element("code", {}, part) : part)));
+
 /** @type {(scope: string) => Promise<Content[]>} */
 async function sitePage(scope) {
   const isAdmin = scope === "admin";
   const [health, cluster] = await Promise.all([call("GET", "/health"), call("GET", "/cluster")]);
   const [tone, title] = VERDICTS[health.status] ?? ["", "Not known yet"];
   const reason = element("p", { class: "reason" }, health.reason);
-  const verdict = element("section", { class: `verdict ${tone}` }, element("h1", {}, title), reason, paragraph(health.next_step));
+  const verdict = element("section", { class: `verdict ${tone}` }, element("h1", {}, title), reason, nextStep(health.next_step));
 
   const isStandby = health.nodes.some((/** @type {any} */ node) => node.is_standby);
   return [

@@ -127,6 +127,7 @@ impl PeerStream {
 }
 
 /// An incoming connection after its handshake.
+#[expect(clippy::large_enum_variant, reason = "it is matched at once, and never stored")]
 pub enum Incoming {
     Peer(PeerStream),
     Enrolment(EnrolmentStream),

@@ -336,7 +336,6 @@ fn assemble(
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
     let events = search_options::events(&config, &keys, &metrics, &storage, hooks.clone())
         .map_err(Misconfigured::of)?;
-    let sharing = protocols::sharing(&config.acl).unwrap_or_default();
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -369,7 +368,7 @@ fn assemble(
         indexer: search_options::indexer(&config, &keys, &storage).map_err(Misconfigured::of)?,
         events: Arc::clone(&events),
         storage,
-        sharing: sharing.clone(),
+        sharing: protocols::sharing(&config.acl).unwrap_or_default(),
     };
 
     let volume = (fs.clone(), spool.clone(), threads.clone());
@@ -378,6 +377,7 @@ fn assemble(
         auth,
         backups: backup_options::backups(&config, &keys, spool.encoding())?,
         standby: Arc::clone(&shared.standby),
+        sharing: shared.sharing.clone(),
         registry: Registry::new(shared, Arc::clone(pool)),
         spool,
         threads,
@@ -397,7 +397,6 @@ fn assemble(
         router,
         departures: Departures::default(),
         local_shared: LocalSharedQueue::default(),
-        sharing,
         private_indexes: PrivateIndexes::new(&config.acl),
         names: protocols::names(&config),
     };

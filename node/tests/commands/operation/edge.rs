@@ -167,8 +167,17 @@ fn an_edge_cannot_open_the_mail_tree_and_refuses_the_settings_of_a_node() {
     let (text, check) =
         (std::fs::read_to_string(&file).unwrap(), || run(&["config", "check", edge(&demo, "config")], b""));
     check().ok();
+
+    let mut issued = std::fs::read_dir(Path::new(demo.config(0)).with_file_name("state/pki")).unwrap();
+    let of_a_node = issued.next().unwrap().unwrap().path();
+    let with_a_nodes_certificate = text
+        .replace(
+            file.with_file_name("state/node.pem").to_str().unwrap(),
+            of_a_node.with_extension("pem").to_str().unwrap(),
+        )
+        .replace("pki/node.key", of_a_node.with_extension("key").to_str().unwrap());
     for (changed, error) in [
-        (text.replace("a-edge/a-4", "pki/a-1"), "pki issue --edge"),
+        (with_a_nodes_certificate, "pki issue --edge"),
         (text.clone() + "[lua]\nscript = 'x'", "an edge does not use lua"),
     ] {
         std::fs::write(&file, changed).unwrap();

@@ -19,6 +19,11 @@ const B1: DemoNodeIndex = (1, 0);
 
 impl Demo {
     fn deliver(&self, at: DemoNodeIndex, user: &str, subject: &str) {
+        self.try_delivery(at, user, subject).unwrap();
+    }
+
+    /// Fails with the conversation unless the message itself is acknowledged.
+    fn try_delivery(&self, at: DemoNodeIndex, user: &str, subject: &str) -> Result<(), String> {
         let lines = [
             "LHLO x",
             "MAIL FROM:<>",
@@ -28,7 +33,8 @@ impl Demo {
             "QUIT",
         ];
         let output = converse(self.connect_at(at, "lmtp"), &lines);
-        assert!(output.lines().filter(|line| line.starts_with("250 2.")).count() >= 2, "{output}");
+        let after_data = output.lines().skip_while(|line| !line.starts_with("354")).nth(1);
+        if after_data.is_some_and(|reply| reply.starts_with("250 2.")) { Ok(()) } else { Err(output) }
     }
 
     fn connect_at(&self, (site, node): DemoNodeIndex, protocol: &str) -> TcpStream {
@@ -183,8 +189,10 @@ fn an_owner_fenced_while_paused_leaves_replication_to_its_successor() {
     demo.deliver(A1, ADA, "stranded");
     let (owner, process) = demo.owner(ADA);
     kill(process, Signal::SIGSTOP).unwrap();
-    // This delivery blocks until another node has taken over.
-    demo.deliver((0, (owner + 1) % 3), ADA, "meanwhile");
+    // A delivery that was already forwarded to the paused node is deferred, and an MTA sends it again.
+    eventually("another node has taken over", || {
+        demo.try_delivery((0, (owner + 1) % 3), ADA, "meanwhile").ok()
+    });
     kill(process, Signal::SIGCONT).unwrap();
     demo.roost(B1, &["replication", "resume", "--json", "a"]);
     demo.converge(ADA, 3);

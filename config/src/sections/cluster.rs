@@ -73,10 +73,7 @@ section! {
 impl Config {
     /// Whether other machines can reach this node, and it has the key of a CA to admit them with.
     pub fn can_invite(&self) -> bool {
-        let tls = &self.cluster.tls;
-        self.is_full_node()
-            && self.listen.peer.is_some()
-            && (tls.ca_key.is_some() || tls.certificate.is_none())
+        self.is_full_node() && self.listen.peer.is_some() && self.cluster.tls.ca_key.is_some()
     }
 
     /// Whether the site has several members, or can get them while this node runs.

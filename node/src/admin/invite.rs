@@ -90,6 +90,15 @@ impl Invite {
 async fn check_nodes(context: &AdminContext) -> Result<(), AdminError> {
     let running = &context.running;
     let refuse = |why: String| Err(AdminError::new(ErrorKind::Config, why));
+    if running.config.cluster.tls.ca.is_none() {
+        let pki = running.config.node.state_dir.join("pki");
+        return refuse(format!(
+            "this node is set up to stay alone: set listen.peer, cluster.tls.ca = {:?} and cluster.tls.ca_key = {:?}, \
+             and restart it once",
+            pki.join("ca.pem").display().to_string(),
+            pki.join("ca.key").display().to_string()
+        ));
+    }
     if running.config.listen.peer.is_none() {
         return refuse(
             "other machines cannot reach this node: set listen.peer, and restart it once".to_owned(),

@@ -180,6 +180,11 @@ fn a_node_that_was_set_up_by_hand_begins_to_invite() {
     node.save(ADA, "INBOX", "Subject: before\r\n\r\nhello\r\n");
     assert!(node.roost(&["invite", "node"]).fails(78).contains("listen.peer"));
     node.restart_with("[listen]\n", &format!("[listen]\npeer = \"{}\"\n", testkit::reserve_port()));
+    assert!(node.roost(&["invite", "node"]).fails(78).contains("state/pki/ca.key"));
+    node.restart_with(
+        "[listen]\n",
+        "[cluster.tls]\nca = \"state/pki/ca.pem\"\nca_key = \"state/pki/ca.key\"\n[listen]\n",
+    );
 
     let [second, site] = [["invite", "node", "--"], ["invite", "site", "b"]].map(|words| {
         let machine = Machine::blank();

@@ -13,11 +13,14 @@ use crate::cargo;
 const BUILD: &str = "build --workspace --profile test --tests --example lock_node";
 
 /// Name prefixes of the tests in each lane. The first match counts, and any other test is a server test.
-const LANES: [(&str, Lane); 22] = [
+const LANES: [(&str, Lane); 25] = [
     ("bench/quick::both_pairs_", Lane::Cluster),
     ("jepsen/suite::load::", Lane::Cluster),
     ("jepsen/suite::nfs::", Lane::Cluster),
     ("jepsen/suite::site::", Lane::Cluster),
+    ("roost/commands::joining::", Lane::Cluster),
+    ("roost/commands::helpdesk::activity::any_node_", Lane::Cluster),
+    ("roost/commands::helpdesk::console::an_administrator_", Lane::Cluster),
     ("jepsen/suite::versions::the_last_release", Lane::Alone),
     ("account/", Lane::Compute),
     ("cluster-tests/", Lane::Compute),

@@ -19,7 +19,7 @@ pub(crate) enum Lane {
     Compute,
     /// A test with real sockets or timers, which mostly waits.
     Server,
-    /// A Jepsen run on network namespaces or NFS guests.
+    /// A Jepsen run on network namespaces or NFS guests, or a site that moves its buckets to joining nodes.
     Cluster,
     /// A Jepsen run that allows no temporary failure. An overloaded node rightly defers mail, so nothing runs
     /// beside it.

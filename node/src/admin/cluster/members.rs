@@ -52,10 +52,13 @@ pub(crate) async fn with_majority<T>(
     };
 
     // Without a majority no node has a session, so a check can fail with a misleading reason.
-    match outcome {
-        Err(_) if !locking.may_read() => Err(no_majority()),
-        outcome @ (Ok(_) | Err(_)) => outcome,
-    }
+    // A dead leader also fails a change at once, while this node's lease still runs.
+    let failure = match outcome {
+        Ok(done) => return Ok(done),
+        Err(failure) => failure,
+    };
+    let has_majority = locking.may_read() && locking.voter().read_barrier().await.is_ok();
+    Err(if has_majority { failure } else { no_majority() })
 }
 
 pub(crate) fn no_majority() -> AdminError {

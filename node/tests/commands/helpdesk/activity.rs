@@ -19,6 +19,7 @@ fn fail_login(machine: &Machine, user: &str, password: &str) {
 #[test]
 fn any_node_tells_why_a_login_failed_and_where_a_message_went() {
     let mut first = Machine::initialized(None);
+    first.lengthen_lease();
     let users = format!("{ADA}:{{PLAIN}}secret\n{GRACE}:{{PLAIN}}hopper::::::allow_nets=192.0.2.0/24\n");
     std::fs::write(first.path("users"), users).unwrap();
     first.start();

@@ -154,6 +154,7 @@ fn markup_in_the_names_of_users_and_folders_stays_text() {
 fn an_administrator_drains_pauses_and_promotes_and_the_help_desk_cannot() {
     let Some(mut browser) = Browser::start() else { return };
     let first = Machine::initialized(None);
+    first.lengthen_lease();
     with_tokens(&first);
     let first = first.started();
     let _second = first.invite("node");

@@ -113,6 +113,14 @@ impl Machine {
         std::fs::write(self.config(), format!("{}\n{sections}\n", self.config_text())).unwrap();
     }
 
+    /// For a test that allows no failed request. On a busy machine, a debug build can stall for the default lease
+    /// while it moves buckets to a new node.
+    pub(crate) fn lengthen_lease(&self) {
+        let text = self.config_text();
+        assert!(text.contains("[cluster]\n"), "{text}");
+        std::fs::write(self.config(), text.replace("[cluster]\n", "[cluster]\nlease = \"20s\"\n")).unwrap();
+    }
+
     pub(crate) fn is_blank(&self) -> bool {
         std::fs::read_dir(self.directory.path()).unwrap().next().is_none()
     }

@@ -29,7 +29,8 @@ fn a_survivor_becomes_the_site_and_the_former_majority_cannot_write() {
         ] {
             let first = &first;
             scope.spawn(move || {
-                assert!(first.roost(command).fails(75).contains("roost cluster recover"), "{command}")
+                let error = first.roost(command).fails(75);
+                assert!(error.contains("roost cluster recover"), "{command}: {error}");
             });
         }
     });

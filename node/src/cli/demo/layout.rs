@@ -29,8 +29,6 @@ const CONFIG: &str = "roost.toml";
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 /// The system's limit on a socket path, excluding the terminating NUL.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
-/// A node keeps its peer port for as long as the directory is used, so demos should not compete for the same ones.
-const PEER_PORTS: std::ops::Range<u16> = 14000..19000;
 
 /// A demo site, whose nodes share one mail tree. `ports` is the offset from the port numbers of site a.
 pub(super) struct Site {
@@ -51,7 +49,7 @@ pub(super) struct Layout {
     pub(super) nodes: Vec<NodeLayout>,
     directory: PathBuf,
     run_as: Option<RunAs>,
-    ports: Option<Ports>,
+    _ports: Ports,
 }
 
 /// A node's files and addresses.
@@ -70,12 +68,13 @@ pub(super) struct NodeLayout {
 }
 
 impl Layout {
-    pub(super) fn write(directory: &Path, mut ports: Ports) -> Result<Self, AdminError> {
+    pub(super) fn write(directory: &Path) -> Result<Self, AdminError> {
         let run_as = privileges::run_as(Some(RUN_AS)).map_err(not_permitted)?;
         let accounts = USERS.map(|user| Account { user: user.to_owned(), password: password() }).to_vec();
         publish::publish(&DiskFs::new(), directory, "users", users(&accounts)?.as_bytes())
             .map_err(cannot_create)?;
 
+        let mut ports = Ports::default();
         let ids = SITES.iter().flat_map(|site| (1..=site.nodes + site.edges).map(move |id| (site, id)));
         let nodes = ids
             .map(|(site, id)| NodeLayout::prepare(directory, site, id, &mut ports))
@@ -86,17 +85,12 @@ impl Layout {
             nodes,
             directory: directory.to_owned(),
             run_as,
-            ports: Some(ports),
+            _ports: ports,
         };
 
         layout.give_to_node(directory)?;
         layout.give_to_node(&directory.join("users"))?;
         Ok(layout)
-    }
-
-    /// Releases the reserved ports so that the nodes can bind them.
-    pub(super) fn release_ports(&mut self) {
-        self.ports = None;
     }
 
     fn give_to_node(&self, path: &Path) -> Result<(), AdminError> {
@@ -194,7 +188,8 @@ impl NodeLayout {
         let earlier =
             load_config(&config).ok().and_then(|config| config.listen.peer?.to_string().parse().ok());
         let peer = match earlier {
-            None if !is_edge => Some(ports.reserve(rand::random_range(PEER_PORTS))?),
+            // A node keeps its peer port for as long as the directory is used, so demos should not prefer the same ones.
+            None if !is_edge => Some(ports.reserve_any()?),
             Some(_) | None => earlier,
         };
 

@@ -16,6 +16,9 @@ use crate::time;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for replicated messages.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a step is repeated after temporary failures.
+const RETRIES_FOR: Duration = Duration::from_secs(90);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Maximum length of a reply line. The demo's own messages are far smaller.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
@@ -27,12 +30,29 @@ pub(super) async fn show(nodes: &[Addresses], accounts: &[Account]) -> Result<Ve
     let [ada, grace, ..] = accounts else {
         return Err(AdminError::new(ErrorKind::Software, "the demo has two users"));
     };
-    let mut lines = deliver(&first.lmtp, &ada.user, &grace.user).await?;
+
+    let mut lines = Vec::new();
+    for sample in samples(&ada.user, &grace.user) {
+        lines.extend(retried(async || deliver(&first.lmtp, &sample).await).await?);
+    }
+
     // Ask for the count, because an earlier run may have left messages.
-    let here = Client::login(&first.imap, grace).await?.inbox_status().await?;
-    lines.extend(by_imap(&b.imap, grace, &here).await?);
-    lines.extend(by_pop3(&third.pop3, ada).await?);
+    let here = retried(async || Client::login(&first.imap, grace).await?.inbox_status().await).await?;
+    lines.extend(retried(async || by_imap(&b.imap, grace, &here).await).await?);
+    lines.extend(retried(async || by_pop3(&third.pop3, ada).await).await?);
     Ok(lines)
+}
+
+/// Repeats a step as an MTA or a mail client would. A new site is still moving accounts to the nodes that have joined,
+/// and on a busy machine it may defer a request meanwhile.
+async fn retried<T>(step: impl AsyncFn() -> Result<T, AdminError>) -> Result<T, AdminError> {
+    let until = time::now() + RETRIES_FOR;
+    loop {
+        match step().await {
+            Err(_) if time::now() < until => tokio::time::sleep(RETRY_DELAY).await,
+            outcome => return outcome,
+        }
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the demo is a client of its own nodes")]
@@ -40,37 +60,42 @@ pub(super) async fn connect(address: &str) -> std::io::Result<TcpStream> {
     TcpStream::connect(address).await
 }
 
-async fn deliver(address: &str, ada: &str, grace: &str) -> Result<Vec<String>, AdminError> {
+/// A message with CRLF line ends. No line begins with a dot.
+struct Sample {
+    from: String,
+    recipients: Vec<String>,
+    text: String,
+}
+
+/// A repeated delivery stores no second copy, because the message has a queue id.
+async fn deliver(address: &str, sample: &Sample) -> Result<Vec<String>, AdminError> {
     let mut client = Client::connect(address, "LMTP").await?;
     client.expect("220").await?;
     client.say("LHLO demo.example.org").await?;
     client.expect("250").await?;
 
-    let mut lines = Vec::new();
-    for (from, recipients, message) in messages(ada, grace) {
-        client.say(&format!("MAIL FROM:<{from}>")).await?;
+    client.say(&format!("MAIL FROM:<{}>", sample.from)).await?;
+    client.expect("250").await?;
+    for recipient in &sample.recipients {
+        client.say(&format!("RCPT TO:<{recipient}>")).await?;
         client.expect("250").await?;
-        for recipient in &recipients {
-            client.say(&format!("RCPT TO:<{recipient}>")).await?;
-            client.expect("250").await?;
-        }
+    }
 
-        client.say("DATA").await?;
-        client.expect("354").await?;
-        client.say(&format!("{message}\r\n.")).await?;
-        // A reply for each recipient (RFC 2033 §4.2).
-        for recipient in &recipients {
-            let answer = client.expect("250").await?;
-            lines.push(format!("LMTP  for {recipient}: {answer}"));
-        }
+    client.say("DATA").await?;
+    client.expect("354").await?;
+    client.say(&format!("{}\r\n.", sample.text)).await?;
+    // A reply for each recipient (RFC 2033 §4.2).
+    let mut lines = Vec::new();
+    for recipient in &sample.recipients {
+        let answer = client.expect("250").await?;
+        lines.push(format!("LMTP  for {recipient}: {answer}"));
     }
 
     client.say("QUIT").await?;
     Ok(lines)
 }
 
-/// Sender, recipients, and the message with CRLF line ends. No line begins with a dot.
-fn messages(ada: &str, grace: &str) -> Vec<(String, Vec<String>, String)> {
+fn samples(ada: &str, grace: &str) -> Vec<Sample> {
     let now = time::unix_s();
     let date = rfc5322(now);
     let head = |from: &str, to: &str, subject: &str| {
@@ -100,7 +125,7 @@ fn messages(ada: &str, grace: &str) -> Vec<(String, Vec<String>, String)> {
 
     let message = |from: &str, recipients: &[&str], text: String| {
         let recipients = recipients.iter().map(|recipient| (*recipient).to_owned()).collect();
-        (from.to_owned(), recipients, text.replace('\n', "\r\n"))
+        Sample { from: from.to_owned(), recipients, text: text.replace('\n', "\r\n") }
     };
     vec![message(ada, &[grace], plain), message(ada, &[grace], mixed), message(grace, &[ada, grace], both)]
 }

@@ -25,7 +25,6 @@ use super::exit::{Exit, eprint_line, print_line};
 use crate::admin::{AdminError, ErrorKind};
 use layout::Layout;
 use node::Node;
-use ports::Ports;
 
 /// Run a demo cluster on loopback with two users, deliver sample mail by LMTP, and read it by IMAP and POP3
 ///
@@ -40,8 +39,6 @@ pub(crate) struct DemoArgs {
     keep: bool,
 }
 
-/// Maximum start attempts. An attempt is repeated if another process takes one of the chosen ports.
-const STARTS_MAX: usize = 5;
 /// This file is written last, so scripts can wait for it as a sign of readiness.
 const DEMO_JSON: &str = "demo.json";
 /// This marker is written first, so that the directory can be reused even if the demo is killed during setup.
@@ -102,26 +99,11 @@ async fn demo(directory: &Directory, json: bool) -> Result<Exit, AdminError> {
 }
 
 /// Starts the nodes and waits until they are ready.
-///
-/// If another process takes a port before the node binds it, retries with different ports.
 async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), AdminError> {
-    let mut ports = Ports::preferred();
-    let mut starts = 0;
-    loop {
-        starts += 1;
-        let mut layout = Layout::write(&directory.path, ports)?;
-        layout.release_ports();
-
-        let mut nodes = Vec::new();
-        let ready = start_nodes(&layout, &mut nodes).await;
-        match ready {
-            Err(_) if starts < STARTS_MAX && nodes.iter().any(Node::hit_port_conflict) => {
-                stop_all(nodes).await;
-                ports = Ports::any();
-            }
-            other => return other.map(|()| (layout, nodes)),
-        }
-    }
+    let layout = Layout::write(&directory.path)?;
+    let mut nodes = Vec::new();
+    start_nodes(&layout, &mut nodes).await?;
+    Ok((layout, nodes))
 }
 
 /// The nodes that are set up start first, because only a running site can invite the others.

@@ -112,12 +112,6 @@ impl Node {
         }
     }
 
-    /// Whether the node logged `EADDRINUSE`. The log is truncated at each start, so earlier attempts do not
-    /// match.
-    pub(super) fn hit_port_conflict(&self) -> bool {
-        self.log().contains(nix::errno::Errno::EADDRINUSE.desc())
-    }
-
     fn log(&self) -> String {
         use nfs_compat::Fs as _;
         let log = nfs_compat::DiskFs::new().read(&self.log, 1 << 20).unwrap_or_default();

@@ -12,7 +12,7 @@ use subtle::ConstantTimeEq as _;
 use crate::{Unavailable, UserName};
 
 /// The services to which an app password can be limited.
-pub const SERVICES: [&str; 4] = ["imap", "pop3", "smtp", "sieve"];
+pub const SERVICES: [&str; 5] = ["imap", "pop3", "smtp", "sieve", "jmap"];
 const PREFIX: &str = "app-";
 const LENGTH: usize = 24;
 /// Leaves out the characters that are easy to confuse.

@@ -167,6 +167,11 @@ impl Home {
         home.join(STATE_DIRECTORY).join("j")
     }
 
+    /// Uploads and thread ids.
+    pub fn jmap_in(home: &Path) -> PathBuf {
+        home.join(STATE_DIRECTORY).join("jmap")
+    }
+
     /// True if an owner has ever opened the account.
     pub fn has_journal(&self, fs: &dyn Fs) -> Result<bool> {
         match fs.read_dir(&self.journal()) {

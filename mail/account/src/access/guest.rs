@@ -106,7 +106,7 @@ impl Guest {
             if !(readable || rights.contains(Right::Lookup)) || self.is_bare_prefix(local, view) {
                 continue;
             }
-            let Some(name) = self.inbox.below(&self.root, local) else { continue };
+            let Some(name) = self.shown_name(local) else { continue };
 
             let parents = std::iter::successors(name.parent(), MailboxName::parent);
             for parent in parents.take_while(|parent| self.contains(parent)) {
@@ -161,6 +161,11 @@ impl Guest {
         below.is_some_and(|below| {
             below.starts_with(SEPARATOR) || (below.is_empty() && self.inbox == InboxName::Root)
         })
+    }
+
+    /// The name under which the guest sees a mailbox of the account.
+    pub fn shown_name(&self, local: &MailboxName) -> Option<MailboxName> {
+        self.inbox.below(&self.root, local)
     }
 
     /// The mailbox's name within the account.

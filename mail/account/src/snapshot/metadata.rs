@@ -15,6 +15,8 @@ const RESERVED: &str = "/vendor/roost/";
 
 /// Prefix of the account entries that hold app passwords. The label follows.
 pub(crate) const APP_PASSWORD: &str = "/private/vendor/roost/app-password/";
+/// Prefix of the account entries that hold what only JMAP clients see.
+const JMAP: &str = "/private/vendor/roost/jmap/";
 
 /// A metadata entry name, such as `/private/comment`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +61,25 @@ impl MetadataKey {
         Self(format!("{APP_PASSWORD}{label}").into())
     }
 
+    /// An internal entry for JMAP, which no client can name.
+    pub fn of_jmap(name: &str) -> Self {
+        Self(format!("{JMAP}{name}").into())
+    }
+
+    /// The entry that makes every site keep a [change log](super::change_log).
+    pub fn of_change_log() -> Self {
+        Self::of_jmap("log")
+    }
+
+    /// The entry with a mailbox's place among its siblings, in decimal.
+    pub fn of_sort_order(mailbox: MailboxId) -> Self {
+        Self::of_jmap(&format!("sort-order/{mailbox}"))
+    }
+
+    pub(crate) fn is_of_jmap(key: &str) -> bool {
+        key.starts_with(JMAP)
+    }
+
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -76,6 +97,7 @@ pub struct Metadata {
     /// Internal metadata adopted from a legacy server.
     pub legacy: LegacyMetadata,
     pub app_passwords: Values,
+    pub jmap: Values,
 }
 
 /// Values by name.
@@ -95,9 +117,12 @@ impl Metadata {
 
         self.legacy.update(state, of);
         if of.is_none() {
-            let entries = state.metadata().filter(|(key, _)| key.starts_with(APP_PASSWORD));
-            self.app_passwords =
-                entries.map(|(key, value)| (MetadataKey(key.into()), value.into())).collect();
+            let below = |prefix| {
+                let entries = state.metadata().filter(|(key, _)| key.starts_with(prefix));
+                entries.map(|(key, value)| (MetadataKey(key.into()), value.into())).collect()
+            };
+            self.app_passwords = below(APP_PASSWORD);
+            self.jmap = below(JMAP);
         }
     }
 
@@ -107,7 +132,7 @@ impl Metadata {
     }
 
     pub fn get(&self, of: Option<MailboxId>, key: &MetadataKey) -> Option<&Arc<[u8]>> {
-        self.app_passwords.get(key).or_else(|| self.values.get(&of)?.get(key))
+        self.app_passwords.get(key).or_else(|| self.jmap.get(key)).or_else(|| self.values.get(&of)?.get(key))
     }
 
     pub(crate) fn bytes(&self) -> usize {

@@ -7,6 +7,7 @@
 //!   §2.3.1.2).
 
 pub mod acl;
+pub mod change_log;
 pub(crate) mod chunks;
 pub(crate) mod columns;
 pub mod legacy_metadata;
@@ -33,6 +34,7 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::acl::AccessLists;
+use crate::snapshot::change_log::ChangeLog;
 use crate::snapshot::chunks::{MessageList, is_unseen};
 use crate::snapshot::metadata::Metadata;
 use crate::snapshot::origins::Origins;
@@ -80,6 +82,8 @@ pub struct Snapshot {
     pub missing_usage: BTreeMap<MailboxId, QuotaAmount>,
     /// `None` while bodies are pending, because clients then see less than the version vector covers.
     pub shown: Option<VisibleVersion>,
+    /// `None` until the account has used JMAP.
+    pub changes: Option<Arc<ChangeLog>>,
 }
 
 /// Relates a site's mod-sequence to its version vector. A client with `modseq` has seen everything in `seen`,
@@ -117,6 +121,7 @@ impl Snapshot {
             unadopted: BTreeMap::new(),
             missing_usage: BTreeMap::new(),
             shown: None,
+            changes: None,
         }
     }
 

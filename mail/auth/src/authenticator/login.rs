@@ -44,6 +44,29 @@ impl Authenticator {
         self.login_with(self.split_names(user), Mechanism::Plain, password, facts, now).await
     }
 
+    /// Checks an OAuth 2 token that comes without a user name, as in HTTP.
+    pub async fn login_by_token(
+        &self,
+        mechanism: Mechanism,
+        token: &Password,
+        facts: &LoginContext,
+        now: Instant,
+    ) -> LoginVerdict {
+        let text = token.0.clone();
+        let named = self.resolve(move |users| {
+            users.passdbs.iter().find_map(|passdb| passdb.driver.token_user(&text).transpose()).transpose()
+        });
+
+        match named.await {
+            Ok(Some(user)) => {
+                self.login_with(LoginNames { user: &user, acting_as: None }, mechanism, token, facts, now)
+                    .await
+            }
+            Ok(None) => self.conclude(LoginOutcome::BadCredentials, "", facts, now),
+            Err(Unavailable(why)) => self.conclude(LoginOutcome::TemporaryFailure(why), "", facts, now),
+        }
+    }
+
     pub(super) async fn login_with(
         &self,
         names: LoginNames<'_>,

@@ -41,6 +41,11 @@ pub trait UserSource: Send + Sync {
         false
     }
 
+    /// See [`Passdb::token_user`].
+    fn token_user(&self, _token: &str) -> Result<Option<String>, Unavailable> {
+        Ok(None)
+    }
+
     /// See [`Passdb::finds_all_users`].
     fn finds_all_users(&self) -> bool {
         !self.needs_password()
@@ -285,6 +290,10 @@ impl Passdb for ExternalDatabase {
 
     fn needs_password(&self) -> bool {
         self.source.needs_password()
+    }
+
+    fn token_user(&self, token: &str) -> Result<Option<String>, Unavailable> {
+        self.source.token_user(token)
     }
 
     fn finds_all_users(&self) -> bool {

@@ -242,6 +242,11 @@ pub trait Passdb: Send + Sync {
         false
     }
 
+    /// The user whom an OAuth 2 token names. The login still has to check the token for that user.
+    fn token_user(&self, _token: &str) -> Result<Option<String>, Unavailable> {
+        Ok(None)
+    }
+
     /// Whether a lookup without a password finds every user, so that no entry means no such user.
     fn finds_all_users(&self) -> bool {
         true

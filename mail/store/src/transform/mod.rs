@@ -10,6 +10,7 @@ mod decode;
 mod decompress;
 mod decrypt;
 mod lz4;
+mod sealed;
 mod stored_file;
 #[cfg(test)]
 mod tests;

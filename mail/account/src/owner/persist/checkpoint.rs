@@ -201,6 +201,9 @@ impl AccountImage {
                 &self.expunged,
             ),
         )?;
+        if let Some(log) = self.view_builder.change_log() {
+            return append_encoded(bytes, &(&self.kept, &self.removals, log));
+        }
         if !self.removals.is_empty() {
             return append_encoded(bytes, &(&self.kept, &self.removals));
         }
@@ -271,8 +274,10 @@ impl AccountImage {
         let (modseq_map, lost, deleted, expunged) = decode_next(&mut bytes)?;
         let kept = if bytes.is_empty() { KeptNotes::default() } else { decode_next(&mut bytes)? };
         let removals = if bytes.is_empty() { RemovalNotes::default() } else { decode_next(&mut bytes)? };
+        let log = if bytes.is_empty() { None } else { Some(decode_next(&mut bytes)?) };
         let mut view_builder = view_builder(&state, without_body, &announced);
         view_builder.pending.lost = lost;
+        view_builder.resume_log(&state, log);
 
         let mut writeback = WritebackQueue::load(writeback);
         let location = |(entry, mailbox): (EntryId, MailboxId)| {

@@ -143,6 +143,8 @@ impl AccountImage {
                 self.view_builder.pending.force_modseq = false;
                 self.view_builder.pending.overtakes = false;
                 self.view_builder.pending.arriving.clear();
+                self.view_builder.log_mailboxes(&self.state, &record.op, &effects, record.modseq);
+                self.view_builder.mark_log(&self.state);
 
                 let numbers = taken.into_iter().chain(modseq_map::superseded_uids(&self.state, &record.op));
                 for numbered in numbers {
@@ -311,6 +313,7 @@ impl AccountImage {
         self.view_builder.apply(&self.state, &effects, modseq, true, &mut self.writeback);
         self.mark_merged_seen(&seen_before, modseq);
         self.view_builder.invalidate_all();
+        self.view_builder.restart_log(&self.state, modseq);
         self.writeback.subscriptions |= effects.account;
         Ok(())
     }

@@ -8,6 +8,7 @@
 //! - A message's modseq is that of the last record that changed it at this site. It is not part of the
 //!   replicated state, so the checkpoint stores it separately.
 
+mod logging;
 mod names;
 mod paged;
 mod publish;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::owner::replica::modseq_map::EntryUid;
 use crate::owner::state::pending::{LateUid, PendingMessages};
 use crate::owner::state::writeback_queue::{FileInMailbox, WritebackQueue};
+use crate::snapshot::change_log::{ChangeLog, Effect};
 use crate::snapshot::chunks::{Edits, MessageList, is_unseen};
 use crate::snapshot::quota::{QuotaAmount, QuotaLimits};
 use crate::snapshot::user_history::{UnchangedUsers, UserHistory};
@@ -71,6 +73,7 @@ pub(crate) struct ViewBuilder {
     pub(crate) unadopted: BTreeMap<MailboxId, QuotaAmount>,
     /// Passed on to each snapshot.
     pub(crate) quota: Arc<QuotaLimits>,
+    log: Option<Arc<ChangeLog>>,
 }
 
 /// A mailbox view and its pending edits.
@@ -130,6 +133,7 @@ impl ViewBuilder {
             pending: PendingMessages::default(),
             unadopted: BTreeMap::new(),
             quota: Arc::default(),
+            log: None,
         }
     }
 
@@ -248,6 +252,7 @@ impl ViewBuilder {
         let mut renewed = Self::load(state, kept, without_body, &self.announced_uid_next());
         renewed.quota = Arc::clone(&self.quota);
         renewed.pending.lost = self.pending.lost.clone();
+        renewed.restart_log(state, modseq);
         renewed
     }
 
@@ -315,7 +320,12 @@ impl ViewBuilder {
 
         let mut shown_in = BTreeSet::new();
         for entry in &effects.entries {
-            shown_in.extend(self.apply_entry(state, *entry, modseq, can_be_late, writeback));
+            let was_hidden = self.log.is_some() && self.shown.get(*entry).is_none();
+            let shown = self.apply_entry(state, *entry, modseq, can_be_late, writeback);
+            if was_hidden && shown.is_none() && self.pending.force_modseq {
+                self.log_hidden(state, *entry, modseq);
+            }
+            shown_in.extend(shown);
         }
         if may_end_waiting {
             let early: Vec<_> = self.pending.early.iter().copied().collect();
@@ -355,6 +365,7 @@ impl ViewBuilder {
             self.messages -= u64::from(view.len());
             for message in view.iter() {
                 self.shown.set(message.entry, None);
+                self.log_message(id, &message, modseq, Effect::Removed);
                 writeback.hide([(message.entry, FileInMailbox { mailbox: id, base: message.base.shared() })]);
             }
         }
@@ -481,6 +492,7 @@ impl ViewBuilder {
     fn remove(&mut self, mailbox: MailboxId, uid: Uid, old: &MessageView, modseq: ModSeq, vanishes: bool) {
         self.used_bytes -= old.wire_size;
         self.messages -= 1;
+        self.log_message(mailbox, old, modseq, Effect::Removed);
         if let Some(draft) = self.edit(mailbox) {
             draft.edits.insert(uid, None);
             draft.touched = draft.touched.max(modseq);
@@ -491,6 +503,8 @@ impl ViewBuilder {
     }
 
     fn insert(&mut self, mailbox: MailboxId, new: MessageView, modseq: ModSeq) {
+        self.log_message(mailbox, &new, modseq, Effect::Added);
+
         // A UID is valid only under a UIDVALIDITY from a mailbox claim, and that claim created the draft.
         let Some(draft) = self.drafts.get_mut(&mailbox) else { return };
         self.unpublished.insert(mailbox);

@@ -138,6 +138,7 @@ impl ViewBuilder {
                 .pending
                 .is_complete(state)
                 .then(|| VisibleVersion { modseq, seen: state.version().clone() }),
+            changes: self.log.clone(),
         })
     }
 

@@ -165,6 +165,7 @@ pub(crate) fn empty_snapshot() -> Snapshot {
         sharers: Vec::new(),
         missing_usage: Default::default(),
         shown: None,
+        changes: None,
         last_own: None,
         used_bytes: 0,
         quota: Arc::default(),

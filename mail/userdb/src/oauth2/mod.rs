@@ -129,6 +129,10 @@ impl TokenUsers {
 
     /// Returns `None` if the token is not valid.
     fn claims(&self, token: &str) -> Result<Option<JsonObject>, Unavailable> {
+        if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Ok(None);
+        }
+
         let verified = self.keys.as_ref().map_or(Ok(Some(JsonObject::new())), |keys| keys.verify(token))?;
         let Some(mut claims) = verified else { return Ok(None) };
         let encoded = utf8_percent_encode(token, RESERVED).to_string();
@@ -197,10 +201,6 @@ impl TokenUsers {
 impl UserSource for TokenUsers {
     fn fetch(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
         let token = lookup.password();
-        if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Ok(None);
-        }
-
         let Some(claims) = self.claims(token)? else { return Ok(None) };
         if let Some(claim) = self.failed_claim(&claims, lookup) {
             tracing::info!(
@@ -211,6 +211,10 @@ impl UserSource for TokenUsers {
             return Ok(None);
         }
         Ok(Some(UserRow::verified(UserFields::new())))
+    }
+
+    fn token_user(&self, token: &str) -> Result<Option<String>, Unavailable> {
+        Ok(self.claims(token)?.and_then(|claims| json::text(claims.get(&self.username_attribute)?)))
     }
 
     fn needs_password(&self) -> bool {

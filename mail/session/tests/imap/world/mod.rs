@@ -430,6 +430,7 @@ impl World {
             sharers: Vec::new(),
             missing_usage: Default::default(),
             shown: None,
+            changes: None,
             last_own: None,
             used_bytes,
             quota: Arc::clone(&self.quota),

@@ -1,0 +1,69 @@
+//! The body of the fuzz target: a request is parsed and run, as far as that is possible without an account.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use futures::FutureExt as _;
+use serde_json::{Value, json};
+
+use crate::email::{Draft, EmailCondition, describe_message};
+use crate::request::{Accounts, Request};
+use crate::standard::filter::Filter;
+use crate::standard::query::Window;
+use crate::state::Since;
+use crate::{Call, CallOutcome, Options, Result};
+
+/// Parses the arguments of each call, and responds with them.
+struct Parsers;
+
+#[async_trait]
+impl Accounts for Parsers {
+    async fn call(&self, _account: &str, call: Call) -> Result<CallOutcome> {
+        let arguments = call.arguments;
+        Filter::<EmailCondition>::parse(arguments.get("filter"))?;
+        crate::standard::parse::<Window>(arguments.clone())?
+            .respond("0", 0..20_u8, None, |id| id.parse().ok())?;
+
+        if let Some(since) = arguments.get("sinceState").and_then(Value::as_str).and_then(Since::parse) {
+            assert_eq!(Since::parse(&since.to_string()), Some(since));
+        }
+        let created = arguments.get("create").and_then(Value::as_object).into_iter().flatten();
+        for new in created.filter_map(|(_, new)| new.as_object()) {
+            let wire = Draft::parse(new)?.write(&BTreeMap::new(), 0, "example.org");
+            let described = describe_message(&wire)?;
+            let names_bcc = |text: String| text.contains("bcc\"") || text.contains("header:bcc");
+            let names_bcc = names_bcc(json!(new).to_string().to_ascii_lowercase());
+            assert!(names_bcc || described["bcc"].is_null(), "a value has become a header field");
+        }
+        Ok(json!({ "list": [arguments] }).into())
+    }
+
+    async fn download(&self, _account: &str, blob: &str) -> Result<Option<Vec<u8>>> {
+        Ok(Some(blob.as_bytes().to_vec()))
+    }
+
+    async fn upload(&self, _account: &str, content: Vec<u8>) -> Result<String> {
+        Ok(content.len().to_string())
+    }
+}
+
+/// # Panics
+/// If the request gets no response, or an invariant of a parser does not hold.
+pub fn request(text: &[u8]) {
+    let Some(site) = model::SiteId::new(0) else { return };
+    let options = Options {
+        site,
+        message_bytes_max: 1 << 20,
+        can_submit: true,
+        can_reply: true,
+        sharing: Default::default(),
+    };
+    match Request::parse(text, &options) {
+        Ok(request) => {
+            let response = request.run(&Parsers, String::new()).now_or_never();
+            assert!(response.is_some_and(|response| response["methodResponses"].is_array()));
+        }
+        Err(problem) => assert!(problem.to_json()["type"].is_string()),
+    }
+    assert!(describe_message(text).is_ok());
+}

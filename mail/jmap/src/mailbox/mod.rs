@@ -1,0 +1,117 @@
+//! Mailbox (RFC 8621 §2). An implicit parent is a Mailbox that can hold no messages.
+
+mod query;
+mod set;
+
+use account::snapshot::change_log::{Row, Subject, TreeNode};
+use model::MailboxId;
+use model::rights::Right;
+use serde_json::{Value, json};
+
+use crate::index::{Contents, Index};
+use crate::scope::Scope;
+use crate::standard::get::GetArguments;
+use crate::standard::mailbox_id;
+use crate::state::{Changed, ChangesArguments};
+use crate::{Account, Result};
+
+const COUNTS: [&str; 4] = ["totalEmails", "unreadEmails", "totalThreads", "unreadThreads"];
+const SETTABLE: [&str; 5] = ["name", "parentId", "role", "sortOrder", "isSubscribed"];
+
+impl Account {
+    pub(crate) async fn get_mailboxes(&self, arguments: GetArguments) -> Result<Value> {
+        let ids = arguments.ids(self)?;
+        self.with_index(move |_, scope, index| {
+            let known = [&["id", "myRights"][..], &SETTABLE, &COUNTS].concat();
+            // All mailboxes are returned even beyond the limit for ids, because every client starts with this call.
+            let ids = ids.unwrap_or_else(|| scope.nodes().map(|(id, _)| id.to_string()).collect());
+            arguments.respond(&known, scope.state(), ids, |id| describe(scope, index, mailbox_id(id)?))
+        })
+        .await
+    }
+
+    pub(crate) async fn mailbox_changes(&self, arguments: ChangesArguments) -> Result<Value> {
+        let since = self.locate_state(&arguments.since_state).await?;
+        self.with_index(move |_, scope, index| {
+            let mut response = arguments.changes(scope, &since, &Mailboxes { scope, index })?;
+            let only_counts = !scope.rows_after(&since)?.iter().any(is_of_mailbox);
+            response["updatedProperties"] = json!(only_counts.then_some(COUNTS));
+            Ok(response)
+        })
+        .await
+    }
+}
+
+fn is_of_mailbox(row: &Row) -> bool {
+    matches!(row.subject, Subject::Mailbox(_))
+}
+
+/// Special uses are the owner's alone.
+fn role_of(scope: &Scope, node: &TreeNode) -> Option<String> {
+    if node.name.is_inbox() {
+        return Some("inbox".to_owned());
+    }
+    let role = node.role.filter(|_| scope.guest.is_none())?;
+    Some(role.as_str().trim_start_matches('\\').to_ascii_lowercase())
+}
+
+/// Clients hide other mailboxes. A guest's subscriptions are in another account.
+fn is_subscribed(scope: &Scope, node: &TreeNode) -> bool {
+    node.is_subscribed || node.name.is_inbox() || scope.guest.is_some()
+}
+
+fn describe(scope: &Scope, index: &Index, id: MailboxId) -> Option<Value> {
+    let node = scope.node(id)?;
+    let count = |of: fn(&Contents) -> usize| index.contents(id).map_or(0, of);
+    let has = |rights: &[Right]| scope.require(id, rights).is_ok();
+    let may_use = |rights: &[Right]| node.exists && has(rights);
+    let may_remove = has(&[Right::Delete]) && !node.name.is_inbox();
+
+    Some(json!({
+        "id": id.to_string(),
+        "name": node.name.leaf(),
+        "parentId": node.parent.map(|parent| parent.to_string()),
+        "role": role_of(scope, node),
+        "sortOrder": node.sort_order,
+        "isSubscribed": is_subscribed(scope, node),
+        "totalEmails": count(|contents| contents.by_date.len()),
+        "unreadEmails": count(|contents| contents.unread),
+        "totalThreads": count(|contents| contents.threads.len()),
+        "unreadThreads": count(|contents| contents.unread_threads.len()),
+        "myRights": {
+            "mayReadItems": may_use(&[Right::Read]),
+            "mayAddItems": may_use(&[Right::Insert]),
+            "mayRemoveItems": may_use(&[Right::Trash, Right::Expunge]),
+            "maySetSeen": may_use(&[Right::Seen]),
+            "maySetKeywords": may_use(&[Right::Write]),
+            "mayCreateChild": has(&[Right::Create]),
+            "mayRename": may_remove,
+            "mayDelete": may_remove,
+            "maySubmit": may_use(&[Right::Post]),
+        },
+    }))
+}
+
+struct Mailboxes<'a> {
+    scope: &'a Scope,
+    index: &'a Index,
+}
+
+impl Changed for Mailboxes<'_> {
+    type Id = MailboxId;
+
+    fn objects_of(&self, row: &Row) -> Vec<(MailboxId, i64)> {
+        match row.subject {
+            Subject::Mailbox(id) => vec![(id, row.effect.delta())],
+            // One entry's flags can make the Email unread in all its mailboxes.
+            Subject::Message { id, mailbox } => {
+                let others = self.index.email(id).into_iter().flat_map(|email| email.mailboxes());
+                others.filter(|other| Some(*other) != mailbox).chain(mailbox).map(|id| (id, 0)).collect()
+            }
+        }
+    }
+
+    fn count_now(&self, id: MailboxId) -> i64 {
+        self.scope.node(id).is_some().into()
+    }
+}

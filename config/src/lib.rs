@@ -35,10 +35,10 @@ pub use scripts::{PersonalScripts, ScriptSource};
 pub use section::Tables;
 pub use sections::{
     Acl, Alternative, Api, ApiToken, Auth, Backup, BackupDestination, BackupKeep, Cluster, ClusterTls,
-    Config, Dict, DictMap, Encryption, Events, ImapSieve, Limits, Listen, Lmtp, Log, Lua, Mail, Mailbox,
-    Member, Metrics, Node, Objects, PassdbEntry, PublicNamespace, Quirks, Quota, QuotaWarning, Replication,
-    ReplicationSite, ReplicationUsers, Retention, RetentionPeriod, ScoreHeader, Search, Sieve, Sni, Tls,
-    VirtualMailbox, Webhook,
+    Config, Dict, DictMap, Encryption, Events, ImapSieve, Jmap, Limits, Listen, Lmtp, Log, Lua, Mail,
+    Mailbox, Member, Metrics, Node, Objects, PassdbEntry, PublicNamespace, Quirks, Quota, QuotaWarning,
+    Replication, ReplicationSite, ReplicationUsers, Retention, RetentionPeriod, ScoreHeader, Search, Sieve,
+    Sni, Tls, VirtualMailbox, Webhook,
 };
 pub use user_path::UserPath;
 pub use value::{

@@ -471,7 +471,7 @@ choices! {
 }
 choices! {
     /// The ways to use an account, under Dovecot's names.
-    Service { Imap = "imap", Pop3 = "pop3", Sieve = "sieve", Lmtp = "lmtp", Lda = "lda" }
+    Service { Imap = "imap", Pop3 = "pop3", Sieve = "sieve", Jmap = "jmap", Lmtp = "lmtp", Lda = "lda" }
 }
 choices! {
     /// What a node does.

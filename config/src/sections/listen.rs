@@ -23,6 +23,10 @@ section! {
         lmtp: Vec<Listener> = Vec::new(),
         /// ManageSieve, with STARTTLS, for uploading Sieve scripts. Clients expect port 4190.
         managesieve: Vec<Listener> = Vec::new(),
+        /// JMAP over plain HTTP, for a reverse proxy or this host.
+        jmap: Vec<Listener> = Vec::new(),
+        /// JMAP over HTTPS.
+        jmaps: Vec<Listener> = Vec::new(),
         /// Dovecot's auth-client protocol, which Postfix and Exim use to check passwords. An address other than
         /// loopback requires auth.sasl_networks.
         sasl: Vec<Listener> = Vec::new(),
@@ -39,10 +43,44 @@ section! {
 impl Listen {
     /// The listeners of the mail protocols and of the services for MTAs, each with its key.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, &Listener)> {
-        let Self { imap, imaps, pop3, pop3s, lmtp, managesieve, sasl, quota_policy, admin_http: _, peer: _ } =
-            self;
-        let names = ["imap", "imaps", "pop3", "pop3s", "lmtp", "managesieve", "sasl", "quota_policy"];
-        let lists = names.into_iter().zip([imap, imaps, pop3, pop3s, lmtp, managesieve, sasl, quota_policy]);
+        let Self {
+            imap,
+            imaps,
+            pop3,
+            pop3s,
+            lmtp,
+            managesieve,
+            jmap,
+            jmaps,
+            sasl,
+            quota_policy,
+            admin_http: _,
+            peer: _,
+        } = self;
+        let names = [
+            "imap",
+            "imaps",
+            "pop3",
+            "pop3s",
+            "lmtp",
+            "managesieve",
+            "jmap",
+            "jmaps",
+            "sasl",
+            "quota_policy",
+        ];
+        let lists = names.into_iter().zip([
+            imap,
+            imaps,
+            pop3,
+            pop3s,
+            lmtp,
+            managesieve,
+            jmap,
+            jmaps,
+            sasl,
+            quota_policy,
+        ]);
         lists.flat_map(|(name, list)| list.iter().map(move |listener| (name, listener)))
     }
 }

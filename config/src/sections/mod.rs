@@ -9,6 +9,7 @@ mod backup;
 mod cluster;
 mod dict;
 mod events;
+mod jmap;
 mod limits;
 mod listen;
 mod lmtp;
@@ -35,6 +36,7 @@ pub use backup::{Backup, BackupDestination, BackupKeep};
 pub use cluster::{Cluster, ClusterTls, Member};
 pub use dict::{Dict, DictMap};
 pub use events::{Events, Webhook};
+pub use jmap::Jmap;
 pub use limits::Limits;
 pub use listen::Listen;
 pub use lmtp::Lmtp;
@@ -79,6 +81,8 @@ section! {
         lmtp: Lmtp = Lmtp::default(),
         /// Sieve filtering: outgoing mail, global scripts and header editing.
         sieve: Sieve = Sieve::default(),
+        /// JMAP, which listen.jmap and listen.jmaps turn on.
+        jmap: Jmap = Jmap::default(),
         /// The full-text index. It makes searches faster and never changes their results.
         search: Search = Search::default(),
         /// Notifications to other systems.
@@ -116,6 +120,7 @@ pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
     replication::check(config, reader);
     quota::check(&config.quota, reader);
     sieve::check(&config.sieve, reader);
+    jmap::check(&config.jmap, reader);
     search::check(&config.search, reader);
     events::check(&config.events, reader);
     retention::check(&config.retention, reader);

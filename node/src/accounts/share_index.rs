@@ -89,7 +89,7 @@ impl AccountDirectory {
     }
 
     /// The users whose ACLs name this user, one of these groups, or everybody. Does no I/O.
-    fn sharers_of(&self, user: &str, groups: &[String]) -> Vec<Arc<str>> {
+    pub(crate) fn sharers_of(&self, user: &str, groups: &[String]) -> Vec<Arc<str>> {
         let versions = self.index_versions();
         if versions.shares == 0 {
             return Vec::new();

@@ -83,7 +83,7 @@ pub(super) enum ScriptStep {
         path: PathBuf,
         owner: crate::accounts::homes::owners::Owner,
     },
-    /// An operator's script from a dictionary, with a name for the log.
+    /// An operator's script from a dictionary, or one that Roost has written, with a name for the log.
     Fetched(PathBuf, Arc<[u8]>),
     /// The user's script with this name.
     Own(String),

@@ -19,12 +19,12 @@ pub(crate) mod global_scripts;
 mod hook;
 mod imap_events;
 pub(crate) mod log_limit;
-mod outgoing;
+pub(crate) mod outgoing;
 pub(crate) mod progress;
 mod report;
 pub(crate) mod run_scripts;
 mod shared_mailbox;
-mod submission;
+pub(crate) mod submission;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -281,6 +281,11 @@ impl Filter {
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
         let script = script.filter(|_| self.config.run_personal);
         let mut scripts = self.steps_of(&self.config.before, account).await?;
+        let vacation = snapshot.as_ref().and_then(|snapshot| jmap::vacation_script(snapshot, time::unix_s()));
+        scripts
+            .extend(vacation.map(|text| {
+                ScriptStep::Fetched("JMAP's vacation response".into(), text.into_bytes().into())
+            }));
         match &script {
             Some(name) => scripts.push(ScriptStep::Own(name.clone())),
             None => scripts.extend(self.steps_of(self.config.default.as_slice(), account).await?),
@@ -559,7 +564,7 @@ impl Filter {
             let sender =
                 if self.config.redirect_from_recipient && !sender.is_empty() { recipient } else { sender };
 
-            match submission.send(sender, to, outgoing, until).await {
+            match submission.send(sender, &[to], outgoing, until).await {
                 Ok(()) => {
                     arrival.report.action(format!("redirect {to}"));
                     if index + 1 < redirects.len() {
@@ -568,7 +573,7 @@ impl Filter {
                         last = Some(step);
                     }
                 }
-                Err(SubmissionError::Never(why)) => {
+                Err(SubmissionError::Never(why) | SubmissionError::NoRecipient { reply: why, .. }) => {
                     arrival.check_fallback()?;
                     stays = true;
                     self.warn_active_script(
@@ -612,12 +617,16 @@ impl Filter {
             } else {
                 ""
             };
-            match submission.send(sender, &to, Outgoing::generated(&self.threads, message), until).await {
+            match submission.send(sender, &[&to], Outgoing::generated(&self.threads, message), until).await {
                 Ok(()) => {
                     let action = if remembered.is_some() { "vacation" } else { "notify" };
                     arrival.report.action(format!("{action} {to}"));
                 }
-                Err(SubmissionError::Later(why) | SubmissionError::Never(why)) => {
+                Err(
+                    SubmissionError::Later(why)
+                    | SubmissionError::Never(why)
+                    | SubmissionError::NoRecipient { reply: why, .. },
+                ) => {
                     self.warn_active_script(arrival, &format!("a message to {to} could not be sent: {why}"));
                     unanswered.extend(remembered.map(|answer| forgotten(answer.key.0)));
                 }

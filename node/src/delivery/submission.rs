@@ -1,5 +1,4 @@
-//! SMTP client (RFC 5321) that sends Sieve's outgoing mail to the MTA in `[sieve] submission`, with one
-//! connection per message.
+//! SMTP client (RFC 5321) that sends the outgoing mail of Sieve and JMAP to an MTA, with one connection per message.
 //!
 //! Invariants:
 //! - A message is considered sent only once the MTA has replied 2xx to the final dot.
@@ -36,7 +35,7 @@ const LINE_BYTES_MAX: u64 = 4096;
 const LINES_MAX: usize = 200;
 
 /// Client for the outgoing MTA.
-pub(super) struct Submission {
+pub(crate) struct Submission {
     /// Host and port.
     to: String,
     silent_at: Mutex<Option<Instant>>,
@@ -44,10 +43,15 @@ pub(super) struct Submission {
 
 /// Why a message was not sent. Each variant holds the MTA's reply or the local reason.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum SubmissionError {
+pub(crate) enum SubmissionError {
     /// A temporary failure.
     Later(String),
     Never(String),
+    /// The MTA refuses one recipient for good, so nobody gets the message.
+    NoRecipient {
+        address: String,
+        reply: String,
+    },
     /// The MTA may have accepted the message.
     Unknown(String),
 }
@@ -66,15 +70,15 @@ impl MtaReply {
 }
 
 impl Submission {
-    pub(super) fn new(to: &str) -> Self {
+    pub(crate) fn new(to: &str) -> Self {
         Self { to: to.to_owned(), silent_at: Mutex::default() }
     }
 
     /// Sends a message, giving up at `until`. An empty `sender` is the null sender, which gets no bounces.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         sender: &str,
-        recipient: &str,
+        recipients: &[&str],
         message: Outgoing<'_>,
         until: Instant,
     ) -> Result<(), SubmissionError> {
@@ -83,7 +87,7 @@ impl Submission {
             return Err(SubmissionError::Later(silent()));
         }
 
-        let opened = self.within(ENVELOPE_TIMEOUT, until, self.open(sender, recipient)).await;
+        let opened = self.within(ENVELOPE_TIMEOUT, until, self.open(sender, recipients)).await;
         let mut line = opened.unwrap_or_else(|| Err(SubmissionError::Later(silent())))?;
 
         let taking = async {
@@ -115,9 +119,9 @@ impl Submission {
     }
 
     /// Connects and sends the commands up to and including DATA.
-    async fn open(&self, sender: &str, recipient: &str) -> Result<SmtpConnection, SubmissionError> {
+    async fn open(&self, sender: &str, recipients: &[&str]) -> Result<SmtpConnection, SubmissionError> {
         let is_bad = |address: &str| address.chars().any(|c| c.is_control() || matches!(c, '<' | '>'));
-        if is_bad(sender) || is_bad(recipient) {
+        if is_bad(sender) || recipients.iter().copied().any(is_bad) {
             return Err(SubmissionError::Never(
                 "an address has characters that SMTP cannot carry".to_owned(),
             ));
@@ -141,7 +145,7 @@ impl Submission {
         if offers.offers("8BITMIME") {
             parameters.push_str(" BODY=8BITMIME");
         }
-        if !(sender.is_ascii() && recipient.is_ascii()) {
+        if !(sender.is_ascii() && recipients.iter().all(|recipient| recipient.is_ascii())) {
             if !offers.offers("SMTPUTF8") {
                 return Err(SubmissionError::Never(
                     "the MTA does not support non-ASCII addresses (SMTPUTF8)".to_owned(),
@@ -151,7 +155,13 @@ impl Submission {
         }
 
         line.command(&format!("MAIL FROM:<{sender}>{parameters}")).await?;
-        line.command(&format!("RCPT TO:<{recipient}>")).await?;
+        for recipient in recipients {
+            let accepted = line.command(&format!("RCPT TO:<{recipient}>")).await;
+            if let Err(SubmissionError::Never(reply)) = accepted {
+                return Err(SubmissionError::NoRecipient { address: (*recipient).to_owned(), reply });
+            }
+            accepted?;
+        }
         line.command("DATA").await?;
         Ok(line)
     }

@@ -2,6 +2,7 @@
 //!
 //! An edge has no mail volume, user database or vote. Its certificate only lets it submit credentials.
 
+mod jmap;
 mod link;
 mod nodes;
 mod relay;

@@ -43,6 +43,10 @@ impl ClientHandler for Edge {
         registration: SessionRegistration,
         protocol: &Protocol,
     ) -> CloseReason {
+        let Some(begin) = &protocol.begin else {
+            return Box::pin(self.relay_jmap(stream, client, &registration)).await;
+        };
+
         let mut login = EdgeLogin {
             edge: self,
             client,
@@ -51,7 +55,7 @@ impl ClientHandler for Edge {
             mechanism: None,
             unread: Bytes::new(),
         };
-        let exchange = Box::pin(login.run(&mut stream, (protocol.begin)(self.connection(client))));
+        let exchange = Box::pin(login.run(&mut stream, begin(self.connection(client))));
         // The session enforces the login timeout. This one covers a client that does not read.
         match tokio::time::timeout(self.listeners.login_timeout * 2, exchange)
             .await
@@ -66,6 +70,28 @@ impl ClientHandler for Edge {
 }
 
 impl Edge {
+    pub(super) fn describe(&self, client: LoginContext) -> EdgeClient {
+        let LoginContext { service, remote, peer, forwarder, tls } = client;
+        let hidden_capabilities = self.listeners.hidden_capabilities.names();
+        EdgeClient { protocol: service.to_owned(), remote, peer, forwarder, tls, hidden_capabilities }
+    }
+
+    /// Sends a session's first request to the first node that answers.
+    pub(super) async fn begin_session(
+        &self,
+        user: &str,
+        request: &EdgeRequest,
+    ) -> io::Result<(NodeLink, LoginReply)> {
+        let mut failure = io::ErrorKind::NotConnected.into();
+        for node in self.nodes.candidates(user) {
+            match NodeLink::log_in(node, request).await {
+                Ok(begun) => return Ok(begun),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
     fn connection(&self, client: LoginContext) -> Connection {
         let own = connection(&self.listeners, client.remote, client.tls);
         let offer = self.nodes.offer.read();
@@ -236,32 +262,11 @@ impl EdgeLogin<'_> {
         .await
     }
 
-    /// Sends the credentials to the first node that answers.
     async fn submit(&mut self, user: &str, credentials: Credentials) -> io::Result<LoginReply> {
-        let LoginContext { service, remote, peer, forwarder, tls } = self.client;
-        let request = EdgeRequest::Login(
-            EdgeClient {
-                protocol: service.to_owned(),
-                remote,
-                peer,
-                forwarder,
-                tls,
-                hidden_capabilities: self.edge.listeners.hidden_capabilities.names(),
-            },
-            credentials,
-        );
-
         self.link = None;
-        let mut failure = io::ErrorKind::NotConnected.into();
-        for node in self.edge.nodes.candidates(user) {
-            match NodeLink::log_in(node, &request).await {
-                Ok((link, reply)) => {
-                    self.link = Some(link);
-                    return Ok(reply);
-                }
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
+        let request = EdgeRequest::Login(self.edge.describe(self.client), credentials);
+        let (link, reply) = self.edge.begin_session(user, &request).await?;
+        self.link = Some(link);
+        Ok(reply)
     }
 }

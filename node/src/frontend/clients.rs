@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use auth::LoginContext;
+use futures::future::Either;
 use session::{CloseReason, Connection, SessionActivity};
 
 use super::backend::Backend;
 use super::connection::ClientConnection;
+use super::jmap::{JmapClient, JmapService};
 use super::lease_loss::ConnectionLease;
 use super::listener::{ClientHandler, ListenerContext, Protocol, connection};
 use super::protocols::SessionAdmitter;
@@ -19,6 +21,7 @@ pub struct Frontend {
     pub services: Arc<Services>,
     pub admit: Arc<SessionAdmitter>,
     pub listeners: ListenerContext,
+    pub jmap: Arc<JmapService>,
 }
 
 impl Frontend {
@@ -30,7 +33,7 @@ impl Frontend {
         registration: SessionRegistration,
         connection: Connection,
     ) -> ClientConnection {
-        let Self { services, admit, listeners } = self;
+        let Self { services, admit, listeners, .. } = self;
         ClientConnection {
             resuming: ResumeContext {
                 services: Arc::clone(services),
@@ -68,16 +71,17 @@ impl ClientHandler for Frontend {
         registration: SessionRegistration,
         protocol: &Protocol,
     ) -> impl Future<Output = CloseReason> + Send {
+        let Some(begin) = &protocol.begin else {
+            let client = JmapClient { facts: client, registration, mechanisms: None };
+            return Either::Left(Box::pin(self.jmap.serve(stream, client, &self.listeners)));
+        };
+
         let connection = connection(&self.listeners, client.remote, client.tls);
-        let session = (protocol.begin)(connection.clone());
+        let session = begin(connection.clone());
         let backend = Backend::new(Arc::clone(&self.services), client, registration.id());
-        Box::new(self.connect(
-            stream,
-            protocol.name,
-            ResumedSession { session, backend },
-            registration,
-            connection,
-        ))
-        .run(None)
+        let session = ResumedSession { session, backend };
+        Either::Right(
+            Box::new(self.connect(stream, protocol.name, session, registration, connection)).run(None),
+        )
     }
 }

@@ -1,6 +1,7 @@
 //! Checks the credentials that an edge has collected, and then serves the session like a direct one.
 //!
-//! Invariant: no protocol parser on this node sees a client's bytes before its login has succeeded.
+//! Invariant: no protocol parser on this node sees a client's bytes before its login has succeeded. JMAP is the
+//! exception: the head of each HTTP request is parsed here, because it carries the credentials.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -18,6 +19,7 @@ use tracing::Instrument;
 use super::backend::{Backend, BackendOutcome, ProxyUpstream};
 use super::clients::Frontend;
 use super::edge_protocol::{Credentials, EdgeClient, EdgeRequest, LoginReply, receive, send};
+use super::jmap::JmapClient;
 use super::listener::{connection, log_end};
 use super::resume::ResumedSession;
 use super::stream::Stream;
@@ -26,7 +28,58 @@ use super::stream::Stream;
 type OpenedSession = (Box<dyn Session>, Option<Box<ProxyUpstream>>);
 
 impl Frontend {
-    pub async fn serve_edge_client(
+    /// Serves the session that an edge's request begins.
+    pub async fn serve_edge(&self, stream: Stream, request: EdgeRequest) -> io::Result<()> {
+        // The edge tries another node when this one closes the connection.
+        let listeners = &self.listeners;
+        if *listeners.stopping.borrow() || listeners.open.load(Ordering::Acquire) >= listeners.connections_max
+        {
+            return Ok(());
+        }
+
+        match request {
+            EdgeRequest::Login(client, credentials) => {
+                self.serve_edge_client(stream, client, credentials).await
+            }
+            EdgeRequest::Jmap { client, mechanisms } => {
+                Box::pin(self.serve_edge_jmap(stream, client, mechanisms)).await
+            }
+            EdgeRequest::Status { .. }
+            | EdgeRequest::Sessions
+            | EdgeRequest::SaslResponse(_)
+            | EdgeRequest::Open { .. } => Err(io::Error::other("a session did not start with credentials")),
+        }
+    }
+
+    async fn serve_edge_jmap(
+        &self,
+        mut stream: Stream,
+        client: EdgeClient,
+        mechanisms: Option<Vec<String>>,
+    ) -> io::Result<()> {
+        let EdgeClient { remote, peer, forwarder, tls, .. } = client;
+        let listeners = &self.listeners;
+        // The edge cannot tell which of its connections have logged in.
+        if !listeners.auth.is_trusted(remote)
+            && listeners.sessions.unauthenticated_count(remote) >= listeners.unauthenticated_max
+        {
+            tracing::warn!(protocol = "jmap", %remote, "too many connections without a login");
+            return send(&mut stream, &LoginReply::Failed(LoginFailed::TooManySessions)).await;
+        }
+
+        let registration = listeners.sessions.register(listeners.run, "jmap", remote, tls);
+        let span = tracing::info_span!("session", id = registration.id(), protocol = "jmap");
+        let facts = LoginContext { service: "jmap", remote, peer, forwarder, tls };
+        send(&mut stream, &LoginReply::Opened).await?;
+
+        listeners.open.fetch_add(1, Ordering::AcqRel);
+        let served = self.jmap.serve(stream, JmapClient { facts, registration, mechanisms }, listeners);
+        async { log_end(&served.await, remote) }.instrument(span).await;
+        listeners.open.fetch_sub(1, Ordering::AcqRel);
+        Ok(())
+    }
+
+    async fn serve_edge_client(
         &self,
         mut stream: Stream,
         client: EdgeClient,
@@ -38,11 +91,6 @@ impl Frontend {
             .into_iter()
             .find(|name| *name == protocol)
             .ok_or(io::ErrorKind::InvalidData)?;
-        // The edge tries another node when this one closes the connection.
-        if *listeners.stopping.borrow() || listeners.open.load(Ordering::Acquire) >= listeners.connections_max
-        {
-            return Ok(());
-        }
 
         let registration = listeners.sessions.register(listeners.run, service, remote, tls);
         let span = tracing::info_span!("session", id = registration.id(), protocol = service);

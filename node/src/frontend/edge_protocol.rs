@@ -33,6 +33,12 @@ pub enum EdgeRequest {
     },
     /// The rest of the connection is a series of sessions, in the frames of `edge_connection`. It has no reply.
     Sessions,
+    /// After `Opened`, the session is a client's HTTP connection. Each of its requests carries credentials.
+    Jmap {
+        client: EdgeClient,
+        /// The edge's `auth.mechanisms`, if the operator has changed it.
+        mechanisms: Option<Vec<String>>,
+    },
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -38,11 +38,12 @@ pub type SessionFactory = Arc<dyn Fn(Connection) -> Box<dyn Session> + Send + Sy
 /// One protocol as this node serves it.
 #[derive(Clone)]
 pub struct Protocol {
-    /// The name in metrics and logs: `imap`, `pop3`, `lmtp` or `managesieve`.
+    /// The name in metrics and logs: `imap`, `pop3`, `lmtp`, `managesieve` or `jmap`.
     pub name: &'static str,
     /// TLS from the first byte.
     pub implicit_tls: bool,
-    pub begin: SessionFactory,
+    /// `None` for JMAP, which runs on HTTP instead of a session.
+    pub begin: Option<SessionFactory>,
 }
 
 /// State shared by all listeners.
@@ -326,6 +327,7 @@ fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
         _ if protocol.implicit_tls => return,
         "imap" => format!("* BYE [UNAVAILABLE] {why}\r\n"),
         "pop3" => format!("-ERR [SYS/TEMP] {why}\r\n"),
+        "jmap" => "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n".to_owned(),
         "lmtp" => format!("421 4.3.2 {why}\r\n"),
         _ => format!("BYE (TRYLATER) \"{why}\"\r\n"),
     };

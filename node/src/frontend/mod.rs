@@ -10,6 +10,7 @@ pub(crate) mod edge_connection;
 mod edge_login;
 pub mod edge_protocol;
 pub mod fuzz;
+pub mod jmap;
 pub mod key_files;
 pub mod lease_loss;
 pub mod listener;

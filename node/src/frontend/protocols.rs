@@ -20,14 +20,14 @@ use crate::time;
 
 /// The protocol of a `[listen]` key.
 pub fn protocol(key: &'static str, config: &Config, standby: &Arc<Standby>) -> Served {
-    match key {
-        "imap" | "imaps" => {
-            Served { name: "imap", implicit_tls: key == "imaps", begin: imap(config, standby) }
-        }
-        "pop3" | "pop3s" => Served { name: "pop3", implicit_tls: key == "pop3s", begin: pop3(config) },
-        "managesieve" => Served { name: "managesieve", implicit_tls: false, begin: managesieve(config) },
-        _ => Served { name: "lmtp", implicit_tls: false, begin: lmtp(config) },
-    }
+    let (name, begin) = match key {
+        "imap" | "imaps" => ("imap", Some(imap(config, standby))),
+        "pop3" | "pop3s" => ("pop3", Some(pop3(config))),
+        "managesieve" => ("managesieve", Some(managesieve(config))),
+        "jmap" | "jmaps" => ("jmap", None),
+        _ => ("lmtp", Some(lmtp(config))),
+    };
+    Served { name, implicit_tls: matches!(key, "imaps" | "pop3s" | "jmaps"), begin }
 }
 
 /// Creates sessions for clients that have already authenticated, or were already being served, at another

@@ -102,7 +102,6 @@ impl Handler for ProxyHandler {
 impl ProxyServer {
     async fn admit(self: Arc<Self>, edge: PeerIdentity, open: RelayOpen) -> Result<Serve, Declined> {
         let services = &self.front.services;
-        let (protocol, beginning) = session_start(&open.login)?;
         let record = self.lookup_user(&open.user).await.map_err(Declined::Unavailable)?;
 
         // Check ownership before shutdown. A stopping node that has handed the account over knows the new
@@ -114,6 +113,12 @@ impl ProxyServer {
             return Err(Declined::Unavailable("this node is stopping".into()));
         }
 
+        if open.login == Login::Jmap {
+            let jmap = Arc::clone(&self.front.jmap);
+            return Ok(Box::new(move |pipe| Box::pin(jmap.serve_other_node(pipe, record, open.remote))));
+        }
+
+        let (protocol, beginning) = session_start(&open.login)?;
         let id = account_id(&record.account);
         let (account, user) =
             services.open_for(&record, &open.login).await.map_err(|failed| match failed {
@@ -400,6 +405,7 @@ fn session_start(login: &Login) -> Result<(&'static str, SessionStart), Declined
             PendingLogin::Imap { tag }
         }
         Login::Pop3 => PendingLogin::Pop3,
+        Login::Jmap => return Err(refused("a JMAP operation is no session".to_owned())),
         Login::ManageSieve { final_data } => {
             PendingLogin::ManageSieve { final_data: final_data.as_ref().map(|data| data.to_vec()) }
         }

@@ -37,17 +37,14 @@ impl EdgeService {
                     self.node.monitoring.edges.lock().insert(id, (edge, crate::time::unix_s()));
                     send(&mut stream, &self.offer(wants_owners)).await?;
                 }
-                EdgeRequest::Login(client, credentials) => {
-                    return self
-                        .front
-                        .serve_edge_client(Stream::Edge(Box::new(stream)), client, credentials)
-                        .await;
-                }
                 EdgeRequest::Sessions => {
                     return self.serve_sessions(EdgeConnection::new(Box::new(stream))).await;
                 }
-                EdgeRequest::SaslResponse(_) | EdgeRequest::Open { .. } => {
-                    return Err(io::Error::other("it did not start with credentials"));
+                request @ (EdgeRequest::Login(..)
+                | EdgeRequest::Jmap { .. }
+                | EdgeRequest::SaslResponse(_)
+                | EdgeRequest::Open { .. }) => {
+                    return self.front.serve_edge(Stream::Edge(Box::new(stream)), request).await;
                 }
             }
         }
@@ -56,12 +53,8 @@ impl EdgeService {
     async fn serve_sessions(&self, mut connection: EdgeConnection) -> io::Result<()> {
         loop {
             let request = tokio::time::timeout(2 * UNUSED_MAX, receive(&mut connection)).await??;
-            let EdgeRequest::Login(client, credentials) = request else {
-                return Err(io::Error::other("a session did not start with credentials"));
-            };
-
             let lent = LentConnection::new(connection);
-            self.front.serve_edge_client(Stream::Edge(Box::new(lent.clone())), client, credentials).await?;
+            self.front.serve_edge(Stream::Edge(Box::new(lent.clone())), request).await?;
             connection = tokio::time::timeout(2 * UNUSED_MAX, lent.take_back()?.end_session()).await??;
         }
     }

@@ -73,6 +73,7 @@ pub use crate::context::NodeContext;
 use crate::context::report::{self, Monitoring};
 use crate::delivery::Filter;
 use crate::frontend::clients::Frontend;
+use crate::frontend::jmap::JmapService;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{self, ListenerContext};
 use crate::frontend::proxy_server::ProxyServer;
@@ -456,6 +457,7 @@ fn listen(
         services: Arc::clone(&running.services),
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
         listeners: ListenerContext { sessions: Arc::clone(&running.services.sessions), ..listeners },
+        jmap: JmapService::start(config, &running.services, closing.clone())?,
     });
     admin::connect_app_passwords(running);
 

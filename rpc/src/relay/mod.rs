@@ -94,6 +94,8 @@ pub enum Login {
     },
     /// No login. An existing session is accessing shared mailboxes in another user's account.
     Visitor(SharedLogin),
+    /// No login. The data is one operation of a JMAP client.
+    Jmap,
 }
 
 /// A user who accesses another user's mailboxes (RFC 4314). The front end has authenticated this user.
@@ -204,6 +206,7 @@ impl RelayOpen {
     fn to_wire(&self) -> wire::Open {
         let login = match &self.login {
             Login::Imap { tag } => wire::open::Login::Imap(wire::ImapLogin { tag: tag.clone() }),
+            Login::Jmap => wire::open::Login::Jmap(wire::JmapLogin {}),
             Login::Pop3 => wire::open::Login::Pop3(wire::Pop3Login {}),
             Login::ManageSieve { final_data } => {
                 wire::open::Login::Managesieve(wire::ManageSieveLogin { final_data: final_data.clone() })
@@ -249,6 +252,7 @@ impl RelayOpen {
                 Login::Imap { tag: imap.tag }
             }
             wire::open::Login::Imap(_) => return Err("an invalid IMAP tag"),
+            wire::open::Login::Jmap(_) => Login::Jmap,
             wire::open::Login::Pop3(_) => Login::Pop3,
             wire::open::Login::Managesieve(login) => {
                 if login.final_data.as_ref().is_some_and(|data| data.len() > TEXT_BYTES_MAX) {

@@ -62,7 +62,7 @@ section! {
         last_login_to: Option<String> = None,
         /// The key of that time, below "shared/". %s is the service.
         last_login_key: String = "last-login/%u".to_owned(),
-        /// The services that count as a login: "imap", "pop3", "sieve", "lmtp" and "lda".
+        /// The services that count as a login: "imap", "pop3", "sieve", "jmap", "lmtp" and "lda".
         last_login_services: Vec<Service> = vec![Service::Imap, Service::Pop3],
         /// User databases, tried in order. The first that contains the user decides.
         passdb: Tables<PassdbEntry> = Tables::default(),
@@ -148,10 +148,10 @@ fn databases(config: &Config, reader: &mut Reader<'_>) {
         );
     }
 
-    let Listen { imap, imaps, pop3, pop3s, lmtp, managesieve, .. } = &config.listen;
+    let Listen { imap, imaps, pop3, pop3s, lmtp, managesieve, jmap, jmaps, .. } = &config.listen;
     if passdb.is_empty()
         && !config.is_edge()
-        && ![imap, imaps, pop3, pop3s, lmtp, managesieve].iter().all(|list| list.is_empty())
+        && ![imap, imaps, pop3, pop3s, lmtp, managesieve, jmap, jmaps].iter().all(|list| list.is_empty())
     {
         let advice = "there is no user database; add [[auth.passdb]] with driver = \"passwd-file\" and \
              path = \"users\"";

@@ -61,6 +61,7 @@ pub(super) struct NodeLayout {
     pub(super) imap: SocketAddr,
     pub(super) imaps: SocketAddr,
     pub(super) pop3: SocketAddr,
+    pub(super) jmap: SocketAddr,
     /// An edge has neither this nor `peer`.
     pub(super) lmtp: Option<SocketAddr>,
     pub(super) admin_http: SocketAddr,
@@ -156,6 +157,7 @@ impl Layout {
             ("imap", node.imap),
             ("imaps", node.imaps),
             ("pop3", node.pop3),
+            ("jmap", node.jmap),
             ("admin_http", node.admin_http),
         ];
         for (name, address) in always.into_iter().chain(node.lmtp.map(|lmtp| ("lmtp", lmtp))) {
@@ -202,6 +204,7 @@ impl NodeLayout {
             imap: take(11143)?,
             imaps: take(11993)?,
             pop3: take(11110)?,
+            jmap: take(11088)?,
             lmtp: if is_edge { None } else { Some(take(11024)?) },
             admin_http: take(11080)?,
             peer,

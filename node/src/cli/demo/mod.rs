@@ -188,17 +188,19 @@ async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool
 fn connection_details(demo: &Demo, directory: &Directory) -> String {
     let mut text = String::new();
     for (site, node) in demo.sites.iter().flat_map(|site| site.nodes.iter().map(move |node| (site, node))) {
-        let node::Addresses { id, pid, imap, imaps, pop3, lmtp, admin_http, config, .. } = node;
+        let node::Addresses { id, pid, imap, imaps, pop3, jmap, lmtp, admin_http, config, .. } = node;
         text.push_str(&format!(
             "\nSite {}, node {id}, process {pid}\n  IMAP   {imap} (STARTTLS), {imaps} (TLS)\n  POP3   {pop3} (STLS)\n  \
-             LMTP   {lmtp}\n  HTTP   http://{admin_http}/ (dashboard, /metrics)\n  commands such as: roost --config \
+             JMAP   http://{jmap}/.well-known/jmap\n  LMTP   {lmtp}\n  HTTP   http://{admin_http}/ (dashboard, /metrics)\n  commands such as: roost --config \
              {config} who\n",
             site.name
         ));
     }
-    for node::Addresses { site, pid, imap, imaps, pop3, .. } in demo.sites.iter().flat_map(|site| &site.edges)
+    for node::Addresses { site, pid, imap, imaps, pop3, jmap, .. } in
+        demo.sites.iter().flat_map(|site| &site.edges)
     {
-        text.push_str(&format!("\nSite {site}, edge, process {pid}\n  IMAP   {imap} (STARTTLS), {imaps} (TLS)\n  POP3   {pop3} (STLS)\n"));
+        text.push_str(&format!("\nSite {site}, edge, process {pid}\n  IMAP   {imap} (STARTTLS), {imaps} (TLS)\n  POP3   {pop3} (STLS)\n  \
+             JMAP   http://{jmap}/.well-known/jmap\n"));
     }
 
     text.push_str("\nUsers\n");

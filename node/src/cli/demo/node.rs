@@ -35,6 +35,7 @@ pub(super) struct Addresses {
     pub(super) imap: String,
     pub(super) imaps: String,
     pub(super) pop3: String,
+    pub(super) jmap: String,
     /// Empty for an edge, as is `peer`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) lmtp: String,
@@ -71,6 +72,7 @@ impl Node {
             imap: layout.imap.to_string(),
             imaps: layout.imaps.to_string(),
             pop3: layout.pop3.to_string(),
+            jmap: layout.jmap.to_string(),
             lmtp: layout.lmtp.iter().map(ToString::to_string).collect(),
             admin_http: layout.admin_http.to_string(),
             peer: layout.peer.iter().map(ToString::to_string).collect(),

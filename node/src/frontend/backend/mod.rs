@@ -4,6 +4,7 @@
 //! Volume I/O runs on dedicated threads ([`crate::volume::io_pool`]). The backend also keeps a session's state
 //! between requests: the SASL exchange, the incoming message and the open message file.
 
+mod open;
 mod read;
 mod spool;
 mod virtual_mailboxes;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use account::api::{AccountResponse, Reply};
 use account::reader::Reader;
 use account::{Refused, Request, Snapshot};
-use auth::{LoginContext, LoginOutcome, LoginVerdict, SaslExchange, SaslProgress, UserRecord};
+use auth::{LoginContext, LoginVerdict, SaslExchange, SaslProgress, UserRecord};
 use bytes::Bytes;
 use codec::imap::capability::HiddenCapabilities;
 use futures::future::BoxFuture;
@@ -25,7 +26,6 @@ use model::rights::AclPrincipal;
 use model::user::account_id;
 use model::{AccountId, EntryId, MailboxId, MailboxName};
 use rpc::relay::{Login, Pipe, RelayOpen};
-use session::export::SessionExport;
 use session::{
     AuthReply, AuthRequest, BackendReply, BackendRequest, DeliveryReply, DeliveryRequest, Envelope, HandOver,
     LockRefused, LoggedIn, LoginFailed, PendingLogin, ReadFailed, ReadReply, RecipientId, RecipientRefused,
@@ -38,12 +38,10 @@ use crate::accounts::Account;
 use crate::accounts::maildrop::{MaildropClaimant, MaildropGuard};
 use crate::accounts::observers::removals::PendingRemoval;
 use crate::accounts::registry::usage::SessionGuard;
-use crate::cluster::router::{AccountRoute, OWNER_WAIT, Proxied, RoutingError};
 use crate::deliverer::{Deliverer, RecipientBatch, RecipientDelivery};
-use crate::frontend::shared_mailbox::{ActingUser, SharedSessionLinks, groups_of};
+use crate::frontend::shared_mailbox::{ActingUser, SharedSessionLinks};
 use crate::services::Services;
 use crate::telemetry::activity::{Activity, ActivityKind};
-use crate::telemetry::metrics::ByResult;
 use crate::time;
 
 /// How long an IMAP command waits for the scripts that it has triggered. They continue in the background.
@@ -426,33 +424,10 @@ impl Backend {
         })
     }
 
-    /// Applies the client address's penalty delay, then opens the account if authentication succeeded.
     fn finish_login(&self, ticket: Ticket, checked: LoginVerdict) -> BackendFuture {
         let services = Arc::clone(&self.services);
         let facts = self.facts;
-        let result = match checked.outcome {
-            LoginOutcome::Ok(_) => "ok",
-            LoginOutcome::BadCredentials => "credentials",
-            LoginOutcome::Disabled => "disabled",
-            LoginOutcome::TemporaryFailure(_) => "unavailable",
-            LoginOutcome::PlaintextForbidden => "plaintext",
-        };
-        services.metrics.logins.get_or_create(&ByResult { protocol: self.facts.service, result }).inc();
-
-        Box::pin(async move {
-            // Even a sleep of zero waits for the next tick of the timer.
-            if !checked.delay.is_zero() {
-                tokio::time::sleep(checked.delay).await;
-            }
-
-            let opened = match checked.outcome {
-                LoginOutcome::Ok(record) => services.admit_login(&record, &facts).await,
-                LoginOutcome::BadCredentials | LoginOutcome::Disabled => Err(LoginFailed::Credentials),
-                LoginOutcome::TemporaryFailure(reason) => Err(LoginFailed::Unavailable(reason)),
-                LoginOutcome::PlaintextForbidden => Err(LoginFailed::PlaintextForbidden),
-            };
-            (ticket, BackendStep::Opened(opened))
-        })
+        Box::pin(async move { (ticket, BackendStep::Opened(services.admit_login(checked, &facts).await)) })
     }
 
     /// Opens the session at the account's owner, which may be this node by now.
@@ -655,143 +630,8 @@ impl Backend {
     }
 }
 
-impl Services {
-    /// Looks up the user for an address, first as given and then without the detail after the delimiter.
-    pub async fn find_recipient(
-        &self,
-        address: &str,
-        service: &'static str,
-    ) -> Result<UserRecord, RecipientRefused> {
-        if let Some(why) = self.standby.reason() {
-            return Err(RecipientRefused::Unavailable(why.into()));
-        }
-        self.registry
-            .replicator()
-            .await_catalogs()
-            .await
-            .map_err(|why| RecipientRefused::Unavailable(why.to_string()))?;
-
-        let unavailable = |error: auth::Unavailable| RecipientRefused::Unavailable(error.to_string());
-        let bare = without_detail(address, &self.recipient_delimiter);
-        self.auth
-            .recipient(address, bare.as_deref(), service)
-            .await
-            .map_err(unavailable)?
-            .ok_or(RecipientRefused::UnknownUser)
-    }
-
-    /// Opens the account of a user whose credentials are right.
-    async fn admit_login(
-        &self,
-        record: &UserRecord,
-        facts: &LoginContext,
-    ) -> Result<LocatedAccount, LoginFailed> {
-        let LoginContext { service, remote, .. } = *facts;
-        let user = record.user.as_str();
-        let opened = match self.standby.refusal(service) {
-            Some(why) => Err(LoginFailed::Unavailable(why.into())),
-            None => {
-                self.record_login(record, service);
-                let details = || serde_json::json!({ "protocol": service, "remote": remote });
-                self.events.publish(config::EventKind::Login, user, details);
-                self.open_for_session(record).await
-            }
-        };
-
-        if let Err(failed) = &opened {
-            record_refused_login(user, service, remote, failed);
-        }
-        opened
-    }
-
-    /// Locates an authenticated user's account. Waits if the account currently has no owner.
-    async fn open_for_session(&self, record: &UserRecord) -> Result<LocatedAccount, LoginFailed> {
-        let until = time::now() + OWNER_WAIT;
-        let id = account_id(&record.account);
-        loop {
-            self.departures.wait_for_handover(id.bucket()).await;
-            match self.router.wait_for_owner(id, until).await.map_err(login_error)? {
-                AccountRoute::Node(_) => {
-                    return Ok(LocatedAccount::Remote(record.user.as_str().to_owned()));
-                }
-                AccountRoute::Local => match self.open_here(record).await {
-                    Ok((account, user)) => return Ok(LocatedAccount::Local(account, user)),
-                    // A handover has just started, so retry.
-                    Err(_) if self.is_moving_or_remote(id) && time::now() < until => {}
-                    Err(failed) => return Err(failed),
-                },
-            }
-        }
-    }
-
-    /// Opens a session at the account's current owner, after any handover has finished.
-    pub async fn open_at_owner(&self, open: RelayOpen) -> Result<OpenedAtOwner, LoginFailed> {
-        let unavailable = |why: String| Err(LoginFailed::Unavailable(why));
-        let record = match self.auth.lookup(&open.user).await {
-            Ok(Some(record)) => record,
-            Ok(None) => return unavailable("the user no longer exists".into()),
-            Err(error) => return unavailable(error.to_string()),
-        };
-
-        let account = account_id(&record.account);
-        let until = time::now() + OWNER_WAIT;
-        loop {
-            self.departures.wait_for_handover(account.bucket()).await;
-            match self.router.proxy(account, &open).await.map_err(login_error)? {
-                Proxied::To(node, pipe) => {
-                    let user = open.user.clone();
-                    let generation = self.generation_of(account);
-                    let upstream = ProxyUpstream { account, generation, user, node, pipe };
-                    return Ok(OpenedAtOwner::Proxied(Box::new(upstream)));
-                }
-                Proxied::Local => match self.open_for(&record, &open.login).await {
-                    Ok((account, user)) => return Ok(OpenedAtOwner::Local(account, user)),
-                    // A handover has just started, so retry.
-                    Err(_) if self.is_moving_or_remote(account) && time::now() < until => {}
-                    Err(failed) => return Err(failed),
-                },
-            }
-        }
-    }
-
-    /// Like [`Self::open_here`], but a shared-mailbox session is exempt from the owner's session limit. The
-    /// guest's own limit already bounds it.
-    pub async fn open_for(
-        &self,
-        record: &UserRecord,
-        login: &Login,
-    ) -> Result<(Arc<Account>, String), LoginFailed> {
-        let Login::Visitor(visitor) = login else {
-            let (account, user) = self.open_here(record).await?;
-            if matches!(login, Login::Resumed { export } if SessionExport::read(export.clone()).is_ok_and(|export| export.needs_virtual_mailboxes()))
-            {
-                // After a failure, the session finds its mailbox gone and ends.
-                let _ = account.refresh_virtual(|_| Some(false)).await;
-            }
-            return Ok((account, user));
-        };
-        let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
-        account.refresh_users().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
-        account.ensure_open().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
-        // Boxed, because every session has a place for this future.
-        Box::pin(self.adopt_private_seen(&account, &visitor.user)).await;
-        Ok((account, record.user.as_str().to_owned()))
-    }
-
-    /// Opens a locally owned account for a new session, enforcing the per-user session limit.
-    pub async fn open_here(&self, record: &UserRecord) -> Result<(Arc<Account>, String), LoginFailed> {
-        let user = record.user.as_str();
-        if self.sessions.count_of(user) >= self.sessions_per_user_max {
-            return Err(LoginFailed::TooManySessions);
-        }
-        let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
-        *account.shares.groups.lock() = groups_of(record);
-        Ok((account, user.to_owned()))
-    }
-}
-
 /// Sends a request to the account. With `services`, also runs the scripts that it triggers.
-async fn send_request(
+pub(crate) async fn send_request(
     account: Arc<Account>,
     services: Option<Arc<Services>>,
     request: Request,
@@ -805,40 +645,6 @@ async fn send_request(
         let _ = tokio::time::timeout(IMAP_SCRIPTS_WAIT, task).await;
     }
     Ok(response)
-}
-
-/// For a login whose credentials were right.
-fn record_refused_login(user: &str, service: &str, remote: IpAddr, failed: &LoginFailed) {
-    let why = match failed {
-        LoginFailed::TooManySessions => "the user has too many sessions",
-        LoginFailed::Unavailable(why) => why,
-        LoginFailed::Credentials | LoginFailed::MechanismUnavailable | LoginFailed::PlaintextForbidden => {
-            return;
-        }
-    };
-    let activity = Activity {
-        service: Some(service.to_owned()),
-        remote: Some(remote.to_string()),
-        why: Some(format!("the password was right, but {why}")),
-        ..Activity::new(ActivityKind::LoginRefused, user)
-    };
-    activity.record();
-}
-
-fn login_error(failed: RoutingError) -> LoginFailed {
-    match failed {
-        RoutingError::TooManySessions => LoginFailed::TooManySessions,
-        RoutingError::Unavailable(why) => LoginFailed::Unavailable(why),
-    }
-}
-
-/// Turns `user+detail@domain` into `user@domain`. Returns `None` if there is no detail.
-fn without_detail(address: &str, delimiter: &str) -> Option<String> {
-    let (local, domain) =
-        address.rsplit_once('@').map_or((address, None), |(local, domain)| (local, Some(domain)));
-    let (user, _) =
-        local.split_once(delimiter).filter(|(user, _)| !delimiter.is_empty() && !user.is_empty())?;
-    Some(domain.map_or_else(|| user.to_owned(), |domain| format!("{user}@{domain}")))
 }
 
 /// Handles a request while nothing can be committed. Rescans return the last known snapshot, and all other
@@ -857,18 +663,4 @@ fn ready(ticket: Ticket, answer: BackendReply) -> BackendFuture {
 
 fn not_logged_in() -> BackendReply {
     BackendReply::Account(Err(account::Refused::Unavailable("no user is logged in".into())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_address_detail_is_removed() {
-        assert_eq!(without_detail("ada+lists@example.org", "+").as_deref(), Some("ada@example.org"));
-        assert_eq!(without_detail("ada+a+b", "+").as_deref(), Some("ada"));
-        assert_eq!(without_detail("ada@example.org", "+"), None);
-        assert_eq!(without_detail("+x@example.org", "+"), None);
-        assert_eq!(without_detail("ada+x@example.org", ""), None);
-    }
 }

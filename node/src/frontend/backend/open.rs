@@ -1,0 +1,229 @@
+//! Takes a login or a recipient to its account, on this node or at its owner.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use auth::{LoginContext, LoginOutcome, LoginVerdict, UserRecord};
+use model::user::account_id;
+use rpc::relay::{Login, RelayOpen};
+use session::export::SessionExport;
+use session::{LoginFailed, RecipientRefused};
+
+use super::{LocatedAccount, OpenedAtOwner, ProxyUpstream};
+use crate::accounts::Account;
+use crate::cluster::router::{AccountRoute, OWNER_WAIT, Proxied, RoutingError};
+use crate::frontend::shared_mailbox::groups_of;
+use crate::services::Services;
+use crate::telemetry::activity::{Activity, ActivityKind};
+use crate::telemetry::metrics::ByResult;
+use crate::time;
+
+impl Services {
+    /// Looks up the user for an address, first as given and then without the detail after the delimiter.
+    pub async fn find_recipient(
+        &self,
+        address: &str,
+        service: &'static str,
+    ) -> Result<UserRecord, RecipientRefused> {
+        if let Some(why) = self.standby.reason() {
+            return Err(RecipientRefused::Unavailable(why.into()));
+        }
+        self.registry
+            .replicator()
+            .await_catalogs()
+            .await
+            .map_err(|why| RecipientRefused::Unavailable(why.to_string()))?;
+
+        let unavailable = |error: auth::Unavailable| RecipientRefused::Unavailable(error.to_string());
+        let bare = without_detail(address, &self.recipient_delimiter);
+        self.auth
+            .recipient(address, bare.as_deref(), service)
+            .await
+            .map_err(unavailable)?
+            .ok_or(RecipientRefused::UnknownUser)
+    }
+
+    /// Counts a login, applies the client address's penalty delay, and records a user who may go on.
+    pub(crate) async fn conclude_login(
+        &self,
+        checked: LoginVerdict,
+        facts: &LoginContext,
+    ) -> Result<UserRecord, LoginFailed> {
+        let LoginContext { service, remote, .. } = *facts;
+        let (result, outcome) = match checked.outcome {
+            LoginOutcome::Ok(record) => ("ok", Ok(record)),
+            LoginOutcome::BadCredentials => ("credentials", Err(LoginFailed::Credentials)),
+            LoginOutcome::Disabled => ("disabled", Err(LoginFailed::Credentials)),
+            LoginOutcome::TemporaryFailure(reason) => ("unavailable", Err(LoginFailed::Unavailable(reason))),
+            LoginOutcome::PlaintextForbidden => ("plaintext", Err(LoginFailed::PlaintextForbidden)),
+        };
+        self.metrics.logins.get_or_create(&ByResult { protocol: service, result }).inc();
+
+        // Even a sleep of zero waits for the next tick of the timer.
+        if !checked.delay.is_zero() {
+            tokio::time::sleep(checked.delay).await;
+        }
+
+        let record = outcome?;
+        let user = record.user.as_str();
+        if let Some(why) = self.standby.refusal(service) {
+            let failed = LoginFailed::Unavailable(why.into());
+            record_refused_login(user, service, remote, &failed);
+            return Err(failed);
+        }
+
+        self.record_login(&record, service);
+        self.events.publish(
+            config::EventKind::Login,
+            user,
+            || serde_json::json!({ "protocol": service, "remote": remote }),
+        );
+        Ok(record)
+    }
+
+    /// Opens the account of a user whose credentials are right.
+    pub(super) async fn admit_login(
+        &self,
+        checked: LoginVerdict,
+        facts: &LoginContext,
+    ) -> Result<LocatedAccount, LoginFailed> {
+        let record = self.conclude_login(checked, facts).await?;
+        let opened = self.open_for_session(&record).await;
+        opened.inspect_err(|failed| {
+            record_refused_login(record.user.as_str(), facts.service, facts.remote, failed)
+        })
+    }
+
+    /// Locates an authenticated user's account. Waits if the account currently has no owner.
+    async fn open_for_session(&self, record: &UserRecord) -> Result<LocatedAccount, LoginFailed> {
+        let until = time::now() + OWNER_WAIT;
+        let id = account_id(&record.account);
+        loop {
+            self.departures.wait_for_handover(id.bucket()).await;
+            match self.router.wait_for_owner(id, until).await.map_err(login_error)? {
+                AccountRoute::Node(_) => {
+                    return Ok(LocatedAccount::Remote(record.user.as_str().to_owned()));
+                }
+                AccountRoute::Local => match self.open_here(record).await {
+                    Ok((account, user)) => return Ok(LocatedAccount::Local(account, user)),
+                    // A handover has just started, so retry.
+                    Err(_) if self.is_moving_or_remote(id) && time::now() < until => {}
+                    Err(failed) => return Err(failed),
+                },
+            }
+        }
+    }
+
+    /// Opens a session at the account's current owner, after any handover has finished.
+    pub async fn open_at_owner(&self, open: RelayOpen) -> Result<OpenedAtOwner, LoginFailed> {
+        let unavailable = |why: String| Err(LoginFailed::Unavailable(why));
+        let record = match self.auth.lookup(&open.user).await {
+            Ok(Some(record)) => record,
+            Ok(None) => return unavailable("the user no longer exists".into()),
+            Err(error) => return unavailable(error.to_string()),
+        };
+
+        let account = account_id(&record.account);
+        let until = time::now() + OWNER_WAIT;
+        loop {
+            self.departures.wait_for_handover(account.bucket()).await;
+            match self.router.proxy(account, &open).await.map_err(login_error)? {
+                Proxied::To(node, pipe) => {
+                    let user = open.user.clone();
+                    let generation = self.generation_of(account);
+                    let upstream = ProxyUpstream { account, generation, user, node, pipe };
+                    return Ok(OpenedAtOwner::Proxied(Box::new(upstream)));
+                }
+                Proxied::Local => match self.open_for(&record, &open.login).await {
+                    Ok((account, user)) => return Ok(OpenedAtOwner::Local(account, user)),
+                    // A handover has just started, so retry.
+                    Err(_) if self.is_moving_or_remote(account) && time::now() < until => {}
+                    Err(failed) => return Err(failed),
+                },
+            }
+        }
+    }
+
+    /// Like [`Self::open_here`], but a shared-mailbox session is exempt from the owner's session limit. The
+    /// guest's own limit already bounds it.
+    pub async fn open_for(
+        &self,
+        record: &UserRecord,
+        login: &Login,
+    ) -> Result<(Arc<Account>, String), LoginFailed> {
+        let Login::Visitor(visitor) = login else {
+            let (account, user) = self.open_here(record).await?;
+            if matches!(login, Login::Resumed { export } if SessionExport::read(export.clone()).is_ok_and(|export| export.needs_virtual_mailboxes()))
+            {
+                // After a failure, the session finds its mailbox gone and ends.
+                let _ = account.refresh_virtual(|_| Some(false)).await;
+            }
+            return Ok((account, user));
+        };
+        let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        account.refresh_users().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        account.ensure_open().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        // Boxed, because every session has a place for this future.
+        Box::pin(self.adopt_private_seen(&account, &visitor.user)).await;
+        Ok((account, record.user.as_str().to_owned()))
+    }
+
+    /// Opens a locally owned account for a new session, enforcing the per-user session limit.
+    pub async fn open_here(&self, record: &UserRecord) -> Result<(Arc<Account>, String), LoginFailed> {
+        let user = record.user.as_str();
+        if self.sessions.count_of(user) >= self.sessions_per_user_max {
+            return Err(LoginFailed::TooManySessions);
+        }
+        let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        *account.shares.groups.lock() = groups_of(record);
+        Ok((account, user.to_owned()))
+    }
+}
+
+/// For a login whose credentials were right.
+fn record_refused_login(user: &str, service: &str, remote: IpAddr, failed: &LoginFailed) {
+    let why = match failed {
+        LoginFailed::TooManySessions => "the user has too many sessions",
+        LoginFailed::Unavailable(why) => why,
+        LoginFailed::Credentials | LoginFailed::MechanismUnavailable | LoginFailed::PlaintextForbidden => {
+            return;
+        }
+    };
+    let activity = Activity {
+        service: Some(service.to_owned()),
+        remote: Some(remote.to_string()),
+        why: Some(format!("the password was right, but {why}")),
+        ..Activity::new(ActivityKind::LoginRefused, user)
+    };
+    activity.record();
+}
+
+fn login_error(failed: RoutingError) -> LoginFailed {
+    match failed {
+        RoutingError::TooManySessions => LoginFailed::TooManySessions,
+        RoutingError::Unavailable(why) => LoginFailed::Unavailable(why),
+    }
+}
+
+/// Turns `user+detail@domain` into `user@domain`. Returns `None` if there is no detail.
+fn without_detail(address: &str, delimiter: &str) -> Option<String> {
+    let (local, domain) =
+        address.rsplit_once('@').map_or((address, None), |(local, domain)| (local, Some(domain)));
+    let (user, _) =
+        local.split_once(delimiter).filter(|(user, _)| !delimiter.is_empty() && !user.is_empty())?;
+    Some(domain.map_or_else(|| user.to_owned(), |domain| format!("{user}@{domain}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_address_detail_is_removed() {
+        assert_eq!(without_detail("ada+lists@example.org", "+").as_deref(), Some("ada@example.org"));
+        assert_eq!(without_detail("ada+a+b", "+").as_deref(), Some("ada"));
+        assert_eq!(without_detail("ada@example.org", "+"), None);
+        assert_eq!(without_detail("+x@example.org", "+"), None);
+        assert_eq!(without_detail("ada+x@example.org", ""), None);
+    }
+}

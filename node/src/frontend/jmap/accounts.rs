@@ -1,0 +1,153 @@
+//! The accounts that one user can reach: their own, and those that share mailboxes with them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use auth::UserRecord;
+use futures::StreamExt as _;
+use jmap::limits::SHARED_ACCOUNTS_MAX;
+use jmap::session::Listed;
+use jmap::{Call, CallOutcome, ErrorKind, Visitor};
+use model::user::account_id;
+use tokio::sync::OnceCell;
+
+use super::login::Caller;
+use super::owner::{Action, Operation, Outcome, unavailable};
+use crate::frontend::shared_mailbox::groups_of;
+
+/// The shared accounts that are opened at the same time.
+pub(super) const OPENED_AT_ONCE: usize = 8;
+
+/// Lives for one request.
+pub(super) struct UserAccounts {
+    pub(super) caller: Caller,
+    own_id: String,
+    /// The accounts of [`Self::sharers`], by id.
+    others: OnceCell<BTreeMap<String, Arc<UserRecord>>>,
+}
+
+/// An account, and who the caller is in it.
+pub(super) struct Target {
+    pub(super) record: Arc<UserRecord>,
+    pub(super) visitor: Option<Visitor>,
+}
+
+fn id_of(record: &UserRecord) -> String {
+    account_id(&record.account).to_string()
+}
+
+impl UserAccounts {
+    pub(super) fn new(caller: Caller) -> Self {
+        Self { own_id: id_of(&caller.record), caller, others: OnceCell::new() }
+    }
+
+    /// The users who may share with the caller. Does no I/O.
+    fn sharers(&self) -> Vec<String> {
+        let services = &self.caller.connection.service.services;
+        let sharing = &services.sharing;
+        let record = &self.caller.record;
+
+        let mut users = BTreeSet::new();
+        if sharing.prefix.is_some() {
+            users.extend(
+                services
+                    .directory
+                    .sharers_of(record.user.as_str(), &groups_of(record))
+                    .iter()
+                    .map(ToString::to_string),
+            );
+        }
+        let public = sharing.namespaces.iter().map(|namespace| namespace.user.to_string());
+        public.chain(sharing.public.iter().cloned()).chain(users).take(SHARED_ACCOUNTS_MAX).collect()
+    }
+
+    pub(super) fn session_state(&self) -> String {
+        self.caller
+            .connection
+            .service
+            .options
+            .session_state(self.caller.record.user.as_str(), &self.sharers())
+    }
+
+    async fn others(&self) -> jmap::Result<&BTreeMap<String, Arc<UserRecord>>> {
+        let auth = &self.caller.connection.service.services.auth;
+        let look_up = async || {
+            let mut others = BTreeMap::new();
+            for user in self.sharers() {
+                let record = auth.lookup(&user).await.map_err(unavailable)?;
+                others.extend(record.map(|record| (id_of(&record), Arc::new(record))));
+            }
+            others.remove(&self.own_id);
+            Ok(others)
+        };
+        self.others.get_or_try_init(look_up).await
+    }
+
+    /// Some of them may turn out to share nothing.
+    pub(super) async fn other_ids(&self) -> Vec<String> {
+        self.others().await.map(|others| others.keys().cloned().collect()).unwrap_or_default()
+    }
+
+    pub(super) async fn target(&self, account: &str) -> jmap::Result<Target> {
+        let own = &self.caller.record;
+        if account == self.own_id {
+            return Ok(Target { record: Arc::clone(own), visitor: None });
+        }
+
+        let record = self.others().await?.get(account).cloned();
+        let record = record.ok_or_else(|| ErrorKind::AccountNotFound.because("there is no such account"))?;
+        Ok(Target { record, visitor: Some(Visitor { user: own.user.to_string(), groups: groups_of(own) }) })
+    }
+
+    async fn perform(&self, account: &str, action: Action, content: Vec<u8>) -> jmap::Result<Outcome> {
+        let Target { record, visitor } = self.target(account).await?;
+        let operation = Operation { visitor, action, content: content.into() };
+        self.caller.connection.service.at_owner(&record, self.caller.facts.remote, operation).await
+    }
+
+    pub(super) fn own(&self) -> Listed {
+        Listed { id: self.own_id.clone(), name: self.caller.record.user.to_string(), is_read_only: false }
+    }
+
+    /// Leaves out an account that cannot be opened now, so that it does not keep the user from their own mail.
+    pub(super) async fn shared(&self) -> Vec<Listed> {
+        let describe = async |id: String| {
+            let name = self.target(&id).await.ok()?.record.user.to_string();
+            let Ok(Outcome::Described { is_read_only }) =
+                self.perform(&id, Action::Describe, Vec::new()).await
+            else {
+                return None;
+            };
+            Some(Listed { id, name, is_read_only })
+        };
+        let described = futures::stream::iter(self.other_ids().await).map(describe).buffered(OPENED_AT_ONCE);
+        described.collect::<Vec<_>>().await.into_iter().flatten().collect()
+    }
+}
+
+fn wrong_outcome() -> jmap::Error {
+    ErrorKind::ServerPartialFail.because("the owner's reply does not fit the operation")
+}
+
+#[async_trait]
+impl jmap::request::Accounts for UserAccounts {
+    async fn call(&self, account: &str, call: Call) -> jmap::Result<CallOutcome> {
+        let Outcome::Called(outcome) = self.perform(account, Action::Call(call), Vec::new()).await? else {
+            return Err(wrong_outcome());
+        };
+        Ok(outcome)
+    }
+
+    async fn download(&self, account: &str, blob: &str) -> jmap::Result<Option<Vec<u8>>> {
+        let outcome = self.perform(account, Action::Download(blob.to_owned()), Vec::new()).await?;
+        Ok(if let Outcome::Blob(content) = outcome { Some(content) } else { None })
+    }
+
+    async fn upload(&self, account: &str, content: Vec<u8>) -> jmap::Result<String> {
+        let Outcome::Uploaded(blob) = self.perform(account, Action::Upload, content).await? else {
+            return Err(wrong_outcome());
+        };
+        Ok(blob)
+    }
+}

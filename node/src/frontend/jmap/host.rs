@@ -1,0 +1,229 @@
+//! Gives the JMAP methods an open account, with the budgets, scripts and records that IMAP sessions have.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use account::api::AccountResponse;
+use account::reader::query::Query;
+use account::{MailboxView, Now, Reader, Refused, Request, Snapshot};
+use async_trait::async_trait;
+use auth::UserRecord;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use jmap::{Envelope, Files, Job, NotSent, States, Visitor, Work};
+use locking::LeaseState;
+use model::MailboxName;
+use session::{RecipientRefused, SpoolFailed};
+use store::paths::Home;
+use store::spool::Spooled;
+use tokio::sync::watch;
+
+use super::JmapService;
+use super::owner::{moved, unavailable};
+use crate::accounts::Account;
+use crate::accounts::observers::removals::PendingRemoval;
+use crate::accounts::registry::usage::SessionGuard;
+use crate::budgets::shares::{ReadCost, SessionShare};
+use crate::cluster::router::lease_changed;
+use crate::delivery::outgoing::Outgoing;
+use crate::delivery::submission::SubmissionError;
+use crate::frontend::backend::send_request;
+use crate::time;
+
+const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(240);
+/// Messages are read one at a time, so this bounds the memory of most reads.
+const READ_MEMORY_MAX: u64 = 8 << 20;
+
+pub(super) struct OpenAccount {
+    service: Arc<JmapService>,
+    pub(super) account: Arc<Account>,
+    share: Arc<SessionShare>,
+    guest: Option<String>,
+    remote: IpAddr,
+    _session: SessionGuard,
+}
+
+impl OpenAccount {
+    /// With `watches`, INBOX is scanned for the deliveries of other programs, like a selected mailbox.
+    pub(super) async fn open(
+        service: &Arc<JmapService>,
+        record: &UserRecord,
+        visitor: Option<&Visitor>,
+        remote: IpAddr,
+        watches: bool,
+    ) -> jmap::Result<Self> {
+        let services = &service.services;
+        let id = model::user::account_id(&record.account);
+        let failed = |why: String| if services.is_moving_or_remote(id) { moved() } else { unavailable(why) };
+        let account = services.open(record).await.map_err(|error| failed(error.to_string()))?;
+        if let Some(visitor) = visitor {
+            account.refresh_users().await.map_err(|error| failed(error.to_string()))?;
+            account.ensure_open().await.map_err(|error| failed(error.to_string()))?;
+            services.adopt_private_seen(&account, &visitor.user).await;
+        }
+
+        let guest = visitor.map(|visitor| visitor.user.clone());
+        let share = services.shares.join(guest.as_deref().unwrap_or(record.user.as_str()), account.id);
+        let mut session = account.activity.join();
+        session.select(watches.then(MailboxName::inbox));
+        Ok(Self { service: Arc::clone(service), account, share, guest, remote, _session: session })
+    }
+
+    pub(super) fn may_serve(&self) -> bool {
+        let account = &self.account;
+        account.may_serve() && !account.is_retired() && !self.service.services.is_moving_or_remote(account.id)
+    }
+
+    /// The account's states now and after each commit, for as long as this node owns it.
+    pub(super) fn states_of(self: Arc<Self>, account: jmap::Account) -> BoxStream<'static, States> {
+        let router = &self.service.services.router;
+        let mut snapshots = self.account.watch();
+        snapshots.mark_changed();
+
+        let watcher = Watcher {
+            snapshots,
+            owners: router.version(),
+            lease: router.lease_changes(),
+            account,
+            host: self,
+        };
+        futures::stream::unfold(watcher, async |mut watcher: Watcher| Some((watcher.next().await?, watcher)))
+            .boxed()
+    }
+}
+
+struct Watcher {
+    host: Arc<OpenAccount>,
+    account: jmap::Account,
+    snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
+    owners: watch::Receiver<u64>,
+    lease: Option<watch::Receiver<LeaseState>>,
+}
+
+impl Watcher {
+    async fn next(&mut self) -> Option<States> {
+        tokio::select! {
+            changed = self.snapshots.changed() => changed.ok()?,
+            Ok(()) = self.owners.changed() => {}
+            () = lease_changed(self.lease.as_mut()) => {}
+        }
+        self.account.states().ok().filter(|_| self.host.may_serve())
+    }
+}
+
+#[async_trait]
+impl jmap::Host for OpenAccount {
+    fn now(&self) -> Now {
+        time::wall()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
+    fn snapshot(&self) -> Result<Arc<Snapshot>, Refused> {
+        self.account.snapshot().ok_or(Refused::NotOwner)
+    }
+
+    fn generation(&self) -> u64 {
+        self.account.generation()
+    }
+
+    fn reader(&self) -> Result<Reader, Refused> {
+        self.account.reader().ok_or(Refused::NotOwner)
+    }
+
+    fn files(&self) -> Files {
+        Files {
+            fs: Arc::clone(&self.account.fs),
+            directory: Home::jmap_in(self.account.home()),
+            encoding: self.service.services.spool.encoding().clone(),
+        }
+    }
+
+    async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
+        let services = &self.service.services;
+        services.shares.note_activity(self.account.id);
+        let removal = PendingRemoval::of(&self.account, &request);
+        let removal =
+            removal.map(|removal| removal.by("jmap", Some(self.remote.to_string()), self.guest.clone()));
+
+        // As in IMAP, only the account's own user triggers scripts.
+        let scripts = self.guest.is_none().then(|| Arc::clone(services));
+        let response = send_request(Arc::clone(&self.account), scripts, request).await;
+        if let Some(removal) = removal {
+            removal.record(&response);
+        }
+        response
+    }
+
+    async fn run(&self, work: Work, job: Job) -> Result<(), Refused> {
+        let (is_search, volume_bytes) = match work {
+            Work::Lookup => (false, 0),
+            Work::Read(bytes) => (false, bytes),
+            Work::Search(bytes) => (true, bytes),
+        };
+        let cost = ReadCost { is_search, memory_bytes: volume_bytes.min(READ_MEMORY_MAX), volume_bytes };
+
+        let threads = &self.service.services.threads;
+        let ran = self
+            .share
+            .run(cost, async {
+                if is_search { threads.run_search(job).await } else { threads.run(job).await }
+            })
+            .await;
+        self.share.release();
+        ran.map_err(|why| Refused::Unavailable(why.to_string()))
+    }
+
+    async fn spool(&self, message: Vec<u8>) -> Result<Arc<Spooled>, Refused> {
+        let services = &self.service.services;
+        let mut incoming = services.spool.begin();
+        let spooled =
+            services.on_volume(move || incoming.write(&message).and_then(|()| incoming.complete())).await;
+        spooled.map(Arc::new).map_err(|failed| match failed {
+            SpoolFailed::NoSpace => Refused::NoSpace("the spool is full".to_owned()),
+            SpoolFailed::Failed(why) => Refused::NotStored(why),
+        })
+    }
+
+    fn narrow(&self, view: &Arc<MailboxView>, query: &Query) -> Option<Query> {
+        self.account.narrow(view, query)
+    }
+
+    async fn is_own_address(&self, address: &str) -> Result<bool, Refused> {
+        match self.service.services.find_recipient(address, "lmtp").await {
+            Ok(record) => Ok(record.account == self.account.key),
+            Err(RecipientRefused::UnknownUser | RecipientRefused::BadAddress) => Ok(false),
+            Err(RecipientRefused::Unavailable(why)) => Err(Refused::Unavailable(why)),
+        }
+    }
+
+    async fn submit(&self, envelope: Envelope, message: Vec<u8>) -> Result<(), NotSent> {
+        let mta = self
+            .service
+            .submission
+            .as_ref()
+            .ok_or_else(|| NotSent::Never("jmap.submission is not set".to_owned()))?;
+        let recipients: Vec<&str> = envelope.recipients.iter().map(String::as_str).collect();
+        let message = Outgoing::generated(&self.service.services.threads, message);
+        let sent = mta.send(&envelope.sender, &recipients, message, time::now() + SUBMISSION_TIMEOUT).await;
+
+        let user = &self.account.user;
+        match &sent {
+            Ok(()) => {
+                tracing::info!(user, remote = %self.remote, sender = envelope.sender, recipients = recipients.len(), "message submitted")
+            }
+            Err(why) => {
+                tracing::warn!(user, remote = %self.remote, ?why, "the MTA has not accepted a submitted message")
+            }
+        }
+        sent.map_err(|failure| match failure {
+            SubmissionError::Later(why) => NotSent::Later(why),
+            SubmissionError::Never(why) => NotSent::Never(why),
+            SubmissionError::NoRecipient { address, reply } => NotSent::NoRecipient { address, reply },
+            SubmissionError::Unknown(why) => NotSent::Unknown(why),
+        })
+    }
+}

@@ -1,0 +1,192 @@
+//! Finds out who sent a request.
+//!
+//! Every request carries a password or a token. A successful check is remembered briefly, because each click would
+//! otherwise cost a password hash or an LDAP bind.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use account::snapshot::user_history::UserHistory as _;
+use auth::{LoginContext, LoginVerdict, Mechanism, Password, UserRecord};
+use axum::extract::FromRequestParts;
+use axum::http::header::AUTHORIZATION;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
+use session::{LoginFailed, SessionActivity};
+use sha2::{Digest as _, Sha256};
+
+use super::connection::Connection;
+use super::problem::Refusal;
+use crate::time;
+
+/// A changed password or a revoked app password works for this long, unless the user's sessions are ended.
+const REMEMBERED_FOR: Duration = Duration::from_secs(30);
+const REMEMBERED_MAX: usize = 100_000;
+
+/// By a hash of the credentials and of everything about the client that a passdb can test.
+#[derive(Default)]
+pub(super) struct Logins(Mutex<HashMap<[u8; 32], Remembered>>);
+
+struct Remembered {
+    record: Arc<UserRecord>,
+    checked: Instant,
+    /// A rename or a deletion can give the name to someone else.
+    users_version: u64,
+}
+
+impl Logins {
+    pub(super) fn sweep(&self) {
+        self.0.lock().retain(|_, login| login.checked.elapsed() < REMEMBERED_FOR);
+    }
+
+    pub(super) fn forget(&self, user: &str) {
+        self.0.lock().retain(|_, login| login.record.user.as_str() != user);
+    }
+
+    fn get(&self, key: &[u8; 32], users_version: u64) -> Option<Arc<UserRecord>> {
+        let all = self.0.lock();
+        let login = all
+            .get(key)
+            .filter(|login| login.checked.elapsed() < REMEMBERED_FOR && login.users_version == users_version);
+        login.map(|login| Arc::clone(&login.record))
+    }
+
+    fn insert(&self, key: [u8; 32], login: Remembered) {
+        let mut all = self.0.lock();
+        if all.len() < REMEMBERED_MAX {
+            all.insert(key, login);
+        }
+    }
+}
+
+/// The authenticated sender of a request.
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) connection: Arc<Connection>,
+    pub(super) facts: LoginContext,
+    pub(super) record: Arc<UserRecord>,
+}
+
+impl FromRequestParts<()> for Caller {
+    type Rejection = Refusal;
+
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> Result<Self, Refusal> {
+        let connection = parts.extensions.get::<Arc<Connection>>().cloned();
+        let connection = connection.ok_or_else(|| {
+            Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the request has no connection")
+        })?;
+        let facts = connection.facts_of(&parts.headers);
+
+        // A client must not be asked for a password that it would then send in the clear.
+        let auth = &connection.service.services.auth;
+        let Some(credentials) = parts.headers.get(AUTHORIZATION) else {
+            let is_allowed = auth.plaintext_allowed(facts.tls, auth.is_local(facts.sender()));
+            return Err(
+                if is_allowed { LoginFailed::Credentials } else { LoginFailed::PlaintextForbidden }.into()
+            );
+        };
+
+        let record = connection.authenticate(credentials.to_str().unwrap_or_default(), &facts).await?;
+        connection.admit(&record, &facts)?;
+        Ok(Self { connection, facts, record })
+    }
+}
+
+impl Connection {
+    /// A trusted reverse proxy names its own client.
+    fn facts_of(&self, headers: &HeaderMap) -> LoginContext {
+        let mut facts = self.client.facts;
+        if !self.service.services.auth.is_trusted(facts.remote) {
+            return facts;
+        }
+
+        // Only the last entry is the proxy's own.
+        let last =
+            |name| headers.get_all(name).iter().next_back()?.to_str().ok()?.rsplit(',').next().map(str::trim);
+        if let Some(remote) = last("x-forwarded-for").and_then(|address| address.parse::<IpAddr>().ok()) {
+            facts.forwarder = Some(facts.sender());
+            facts.remote = remote.to_canonical();
+        }
+        facts.tls |= last("x-forwarded-proto") == Some("https");
+        facts
+    }
+
+    async fn authenticate(
+        &self,
+        credentials: &str,
+        facts: &LoginContext,
+    ) -> Result<Arc<UserRecord>, LoginFailed> {
+        let services = &self.service.services;
+        let key: [u8; 32] =
+            Sha256::digest(format!("{facts:?} {:?} {credentials}", self.client.mechanisms)).into();
+        let users_version = services.directory.version();
+        if let Some(record) =
+            self.service.logins.get(&key, users_version).filter(|_| services.standby.reason().is_none())
+        {
+            return Ok(record);
+        }
+
+        let catalogs = services.registry.replicator().await_catalogs().await;
+        catalogs.map_err(|why| LoginFailed::Unavailable(why.to_string()))?;
+        let checked = time::now();
+        let verdict = self.check(credentials, facts).await.ok_or(LoginFailed::MechanismUnavailable)?;
+        let record = Arc::new(services.conclude_login(verdict, facts).await?);
+
+        self.service.logins.insert(key, Remembered { record: Arc::clone(&record), checked, users_version });
+        Ok(record)
+    }
+
+    /// Returns `None` if the scheme is unknown, or `auth.mechanisms` has no mechanism of its kind.
+    async fn check(&self, credentials: &str, facts: &LoginContext) -> Option<LoginVerdict> {
+        let auth = &self.service.services.auth;
+        let is_offered = |mechanism: &Mechanism| {
+            let on_edge = self
+                .client
+                .mechanisms
+                .as_ref()
+                .is_none_or(|names| names.iter().any(|name| name == mechanism.name()));
+            on_edge && auth.mechanisms(true, false).contains(&mechanism.name())
+        };
+
+        let (scheme, value) = credentials.split_once(' ')?;
+        if scheme.eq_ignore_ascii_case("bearer") {
+            let mechanism = [Mechanism::OauthBearer, Mechanism::Xoauth2].into_iter().find(is_offered)?;
+            return Some(
+                auth.login_by_token(mechanism, &Password::new(value.trim()), facts, time::now()).await,
+            );
+        }
+
+        [Mechanism::Plain, Mechanism::Login]
+            .into_iter()
+            .find(is_offered)
+            .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        let pair = message::decode::undeclared(&STANDARD.decode(value.trim()).ok()?);
+        let (user, password) = pair.split_once(':')?;
+        Some(auth.login(user, &Password::new(password), facts, time::now()).await)
+    }
+
+    /// Lists the connection as a session of its latest user.
+    fn admit(&self, record: &UserRecord, facts: &LoginContext) -> Result<(), LoginFailed> {
+        let services = &self.service.services;
+        let user = record.user.as_str();
+        let mut latest = self.user.lock();
+        if latest.as_deref() == Some(user) {
+            return Ok(());
+        }
+        if services.sessions.count_of(user) >= services.sessions_per_user_max {
+            return Err(LoginFailed::TooManySessions);
+        }
+
+        *latest = Some(user.to_owned());
+        let registration = &self.client.registration;
+        registration.set_remote(facts.remote);
+        registration
+            .update(SessionActivity { user: latest.clone(), command: "http", mailbox: None }, facts.tls);
+        Ok(())
+    }
+}

@@ -1,0 +1,83 @@
+//! Serves JMAP over HTTP. The methods are in the crate `jmap`.
+//!
+//! A proxy sends many users over one connection, and a shared account has another owner. Each request is therefore
+//! authenticated, and each of its calls is routed, on its own.
+
+mod accounts;
+mod connection;
+mod events;
+mod host;
+mod indexes;
+mod login;
+mod owner;
+mod problem;
+mod routes;
+mod slots;
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use config::Config;
+use model::SiteId;
+use tokio::sync::watch;
+
+use crate::delivery::submission::Submission;
+use crate::services::Services;
+pub use connection::JmapClient;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+pub struct JmapService {
+    services: Arc<Services>,
+    options: Arc<jmap::Options>,
+    /// `jmap.url`, without a final slash.
+    url: Option<String>,
+    submission: Option<Submission>,
+    router: axum::Router,
+    logins: login::Logins,
+    slots: slots::Slots,
+    indexes: indexes::Indexes,
+    /// True once the operations of other nodes must end.
+    closing: watch::Receiver<bool>,
+}
+
+impl JmapService {
+    /// Every full node has the service, because an edge or another node may listen for it.
+    pub fn start(
+        config: &Config,
+        services: &Arc<Services>,
+        closing: watch::Receiver<bool>,
+    ) -> Result<Arc<Self>> {
+        let options = jmap::Options {
+            site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
+            message_bytes_max: usize::try_from(config.limits.message_size.0)?,
+            can_submit: config.jmap.submission.is_some(),
+            can_reply: config.sieve.submission.is_some(),
+            sharing: Arc::clone(&services.sharing),
+        };
+        let service = Arc::new(Self {
+            services: Arc::clone(services),
+            options: Arc::new(options),
+            url: config.jmap.url.as_deref().map(|url| url.trim_end_matches('/').to_owned()),
+            submission: config.jmap.submission.as_deref().map(Submission::new),
+            router: routes::router(),
+            logins: login::Logins::default(),
+            slots: slots::Slots::default(),
+            indexes: indexes::Indexes::default(),
+            closing,
+        });
+
+        tokio::spawn(sweep(Arc::downgrade(&service)));
+        Ok(service)
+    }
+}
+
+async fn sweep(service: Weak<JmapService>) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        let Some(service) = service.upgrade() else { return };
+        service.logins.sweep();
+        service.indexes.sweep();
+    }
+}

@@ -14,7 +14,7 @@ use crate::{ci, release, seeds};
 const MINUTES_MAX: u64 = 7 * 24 * 60;
 /// Name prefixes of the server tests that have a seed or a size, and of the switches from Dovecot. The other
 /// server tests do the same on every run.
-const VARYING: [&str; 13] = [
+const VARYING: [&str; 14] = [
     "jepsen/suite::clients::",
     "jepsen/suite::kill::",
     "jepsen/suite::lock::",
@@ -23,6 +23,7 @@ const VARYING: [&str; 13] = [
     "locking/site::schedule::",
     "roost/commands::recovery::faults::",
     "roost/commands::installations::",
+    "roost/commands::jmap::roaming::",
     "roost/commands::migration::killed::",
     "roost/commands::clients::text_index::",
     "roost/commands::clients::virtual_mailboxes::",

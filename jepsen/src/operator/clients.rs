@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
 use testkit::client::Failure;
 use testkit::client::imap::{Imap, quoted};
+use testkit::client::jmap_cache::JmapCache;
 use testkit::client::lmtp::Lmtp;
 use testkit::wait;
 
@@ -34,10 +35,23 @@ pub(super) enum Task {
     Move,
     Expunge,
     Read,
+    /// Brings the person's JMAP cache up to date, and reads their own and shared mail.
+    SyncByJmap,
+    /// Imports a message into INBOX, and moves it to [`FOLDER`] if that exists.
+    FileByJmap,
 }
 
-const TASKS: [Task; 7] =
-    [Task::Deliver, Task::Deliver, Task::DeliverToAlias, Task::Append, Task::Move, Task::Expunge, Task::Read];
+const TASKS: [Task; 9] = [
+    Task::Deliver,
+    Task::Deliver,
+    Task::DeliverToAlias,
+    Task::Append,
+    Task::Move,
+    Task::Expunge,
+    Task::Read,
+    Task::SyncByJmap,
+    Task::FileByJmap,
+];
 
 /// A mailbox as a client caches it.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,6 +64,8 @@ pub(super) type Mailboxes = BTreeMap<String, Mailbox>;
 
 pub(super) struct Clients {
     pub(super) model: Mutex<Model>,
+    /// Each person has one JMAP client, which uses both sites.
+    pub(super) caches: Mutex<BTreeMap<PersonId, JmapCache>>,
     ports: [Vec<Ports>; 2],
     connections: AtomicUsize,
     /// Lock it before `model`.
@@ -70,6 +86,7 @@ impl Clients {
     pub(super) fn start(seed: u64, ports: [Vec<Ports>; 2], journal: Journal) -> Arc<Self> {
         let clients = Arc::new(Self {
             model: Mutex::default(),
+            caches: Mutex::default(),
             ports,
             connections: AtomicUsize::new(0),
             background: Mutex::default(),
@@ -162,6 +179,8 @@ impl Clients {
             Task::Move => self.move_newest(site, person),
             Task::Expunge => self.expunge_oldest(site, person),
             Task::Read => self.read(site, person),
+            Task::SyncByJmap => self.sync_by_jmap(site, person),
+            Task::FileByJmap => self.file_by_jmap(site, person),
         };
 
         let result =
@@ -171,7 +190,7 @@ impl Clients {
         outcome.map(drop)
     }
 
-    fn next_node(&self, site: SiteId) -> Ports {
+    pub(super) fn next_node(&self, site: SiteId) -> Ports {
         let nodes = &self.ports[site];
         nodes[self.connections.fetch_add(1, Ordering::Relaxed) % nodes.len()]
     }
@@ -304,7 +323,7 @@ fn create_folder(imap: &mut Imap) -> Result<()> {
     }
 }
 
-fn text(message: MessageId) -> String {
+pub(super) fn text(message: MessageId) -> String {
     let body = format!("This is message {message}.\r\n").repeat(1 + message % 40);
     format!("Message-ID: <{message}@example.com>\r\nSubject: {message}\r\n\r\n{body}")
 }

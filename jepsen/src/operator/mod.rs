@@ -15,6 +15,7 @@ mod actions;
 mod audit;
 mod clients;
 mod disaster;
+mod jmap;
 mod journal;
 mod model;
 mod names;

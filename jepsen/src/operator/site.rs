@@ -42,6 +42,7 @@ pub(super) fn other(site: SiteId) -> SiteId {
 #[derive(Clone, Copy)]
 pub(super) struct Ports {
     pub(super) imap: SocketAddr,
+    pub(super) jmap: SocketAddr,
     pub(super) lmtp: SocketAddr,
     peer: SocketAddr,
 }
@@ -85,7 +86,12 @@ impl Site {
                 number,
                 Ipv4Addr::LOCALHOST,
             )?;
-            let ports = Ports { imap: reserve_port(), lmtp: reserve_port(), peer: reserve_port() };
+            let ports = Ports {
+                imap: reserve_port(),
+                jmap: reserve_port(),
+                lmtp: reserve_port(),
+                peer: reserve_port(),
+            };
             nodes.push(Node { ports, proxy: Proxy::to(Endpoint::Tcp(ports.peer)), process: None });
         }
 
@@ -174,7 +180,7 @@ impl Site {
     }
 
     fn config(&self, node: usize) -> String {
-        let Ports { imap, lmtp, peer } = self.nodes[node].ports;
+        let Ports { imap, jmap, lmtp, peer } = self.nodes[node].ports;
         let mut members = String::new();
         for (id, member) in (1..).zip(&self.nodes) {
             members += &format!("[[cluster.member]]\nid = {id}\npeer = \"{}\"\n", member.ports.peer);
@@ -183,7 +189,7 @@ impl Site {
         format!(
             "[node]\nid = {id}\nname = \"{site}{id}\"\nstate_dir = \"state/{id}\"\nadmin_socket = \"{site}{id}.sock\"\n{run_as}\
              [mail]\n{mail}[backup]\n{backup}\
-             [listen]\nimap = [\"{imap}\"]\nimaps = []\nlmtp = [\"{lmtp}\"]\npeer = \"{peer}\"\n\
+             [listen]\nimap = [\"{imap}\"]\nimaps = []\njmap = [\"{jmap}\"]\nlmtp = [\"{lmtp}\"]\npeer = \"{peer}\"\n\
              [auth]\nfailure_delay = \"0s\"\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n\
              [limits]\ndrain_timeout = \"1s\"\nvolume_reserve_percent = 0\n\
              [cluster]\nsite = \"{site}\"\n{members}\

@@ -18,6 +18,7 @@ mod delivery;
 mod fixtures;
 mod helpdesk;
 mod installations;
+mod jmap;
 mod joining;
 mod migration;
 #[path = "../mta/mod.rs"]

@@ -7,6 +7,8 @@
 
 pub mod imap;
 pub mod imap_value;
+pub mod jmap;
+pub mod jmap_cache;
 pub mod lmtp;
 pub mod pop3;
 mod wire;

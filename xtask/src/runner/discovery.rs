@@ -13,7 +13,7 @@ use crate::cargo;
 const BUILD: &str = "build --workspace --profile test --tests --example lock_node";
 
 /// Name prefixes of the tests in each lane. The first match counts, and any other test is a server test.
-const LANES: [(&str, Lane); 25] = [
+const LANES: [(&str, Lane); 26] = [
     ("bench/quick::both_pairs_", Lane::Cluster),
     ("jepsen/suite::load::", Lane::Cluster),
     ("jepsen/suite::nfs::", Lane::Cluster),
@@ -28,6 +28,7 @@ const LANES: [(&str, Lane); 25] = [
     ("config/", Lane::Compute),
     ("dsync/", Lane::Compute),
     ("jepsen/lib::checker::", Lane::Compute),
+    ("jmap/", Lane::Compute),
     ("journal/", Lane::Compute),
     ("locking/accounts::", Lane::Compute),
     ("locking/voter::state_", Lane::Compute),

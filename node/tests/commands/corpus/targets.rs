@@ -16,6 +16,7 @@ targets! {
     cache "../../../../fuzz/fuzz_targets/cache.rs"
     config "../../../../fuzz/fuzz_targets/config.rs"
     imap "../../../../fuzz/fuzz_targets/imap.rs"
+    jmap "../../../../fuzz/fuzz_targets/jmap.rs"
     journal "../../../../fuzz/fuzz_targets/journal.rs"
     lmtp "../../../../fuzz/fuzz_targets/lmtp.rs"
     managesieve "../../../../fuzz/fuzz_targets/managesieve.rs"

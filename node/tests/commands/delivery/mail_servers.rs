@@ -4,7 +4,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::fixtures::node::{ADA, Node, TIMEOUT, eventually, write_file};
@@ -77,9 +77,56 @@ fn check_mta(node: &Node, address: SocketAddr) {
     assert!(smtp(address, &["AUTH LOGIN", USER, "d3Jvbmc="]).starts_with("535"));
 }
 
+/// Delivers to a node with the guide's configuration. It stops when dropped.
+pub(crate) struct Postfix {
+    etc: PathBuf,
+}
+
+impl Postfix {
+    pub(crate) fn can_start() -> bool {
+        nix::unistd::geteuid().is_root() && Path::new(MASTER_CF).exists()
+    }
+
+    /// Restarts the node with the sockets that Postfix uses. `more` are further lines for main.cf.
+    pub(crate) fn start(node: &mut Node, address: SocketAddr, more: &str) -> Self {
+        let [etc, queue, data] = ["etc", "queue", "data"].map(|name| node.path(name));
+        [&etc, &queue].iter().for_each(|directory| std::fs::create_dir(directory).unwrap());
+        let master = std::fs::read_to_string(MASTER_CF).unwrap();
+        write_file(&etc, "master.cf", &master.replacen("\nsmtp      inet", &format!("\n{address} inet"), 1));
+        let own = format!(
+            "compatibility_level = 3.6\nqueue_directory = {}\ndata_directory = {}\nmyhostname = mx.example.net\nmydestination =\nalias_maps =\n\
+             inet_protocols = ipv4\nsmtpd_peername_lookup = no\nmaillog_file = {}/log\nmaillog_file_prefixes = /\n{more}",
+            queue.display(),
+            data.display(),
+            etc.display(),
+        );
+        write_file(&etc, "main.cf", &(own + block("/etc/postfix/main.cf")));
+
+        let postfix = Self { etc };
+        succeed(&mut postfix.command("start"));
+        listen(
+            node,
+            &block("roost.toml, for Postfix").replace("/var/spool/postfix", queue.to_str().unwrap()),
+        );
+        postfix
+    }
+
+    fn command(&self, action: &str) -> Command {
+        let mut command = Command::new("/usr/sbin/postfix");
+        command.arg("-c").arg(&self.etc).arg(action);
+        command
+    }
+}
+
+impl Drop for Postfix {
+    fn drop(&mut self) {
+        let _ = self.command("stop").output();
+    }
+}
+
 #[test]
 fn the_documented_postfix_works_in_debians_chroot() {
-    if !nix::unistd::geteuid().is_root() || !Path::new(MASTER_CF).exists() {
+    if !Postfix::can_start() {
         return testkit::skip("Postfix, or root to start it, is missing");
     }
     let (mut node, [address, policy]) = (Node::start(), crate::fixtures::pair::addresses());
@@ -87,30 +134,9 @@ fn the_documented_postfix_works_in_debians_chroot() {
         "[listen]\n",
         &format!("[quota]\nmessages = 2\n[listen]\nquota_policy = \"{policy}\"\n"),
     );
-    let [etc, queue, data] = ["etc", "queue", "data"].map(|name| node.path(name));
-    [&etc, &queue].iter().for_each(|directory| std::fs::create_dir(directory).unwrap());
-    let master = std::fs::read_to_string(MASTER_CF).unwrap();
-    write_file(&etc, "master.cf", &master.replacen("\nsmtp      inet", &format!("\n{address} inet"), 1));
-    let own = format!(
-        "compatibility_level = 3.6\nqueue_directory = {}\ndata_directory = {}\nmyhostname = mx.example.net\nmydestination =\nalias_maps =\n\
-         inet_protocols = ipv4\nsmtpd_peername_lookup = no\nmaillog_file = {}/log\nmaillog_file_prefixes = /\n\
-         smtpd_recipient_restrictions = check_policy_service inet:{policy}\n",
-        queue.display(),
-        data.display(),
-        etc.display(),
-    );
-    write_file(&etc, "main.cf", &(own + block("/etc/postfix/main.cf")));
-    let postfix = |action: &str| {
-        let mut command = Command::new("/usr/sbin/postfix");
-        command.arg("-c").arg(&etc).arg(action);
-        command
-    };
-    let _stop = Finally(postfix("stop"));
-    succeed(&mut postfix("start"));
-    listen(
-        &mut node,
-        &block("roost.toml, for Postfix").replace("/var/spool/postfix", queue.to_str().unwrap()),
-    );
+    let restrictions = format!("smtpd_recipient_restrictions = check_policy_service inet:{policy}\n");
+    let postfix = Postfix::start(&mut node, address, &restrictions);
+    let etc = &postfix.etc;
     check_mta(&node, address);
 
     // Switch to the documented pipe transport. The mail user may be unable to reach the build directory.
@@ -121,14 +147,14 @@ fn the_documented_postfix_works_in_debians_chroot() {
         .unwrap();
     let pipe =
         pipe.split("```").next().unwrap().replace("vmail", "nobody").replace("/usr/bin/roost", &program);
-    succeed(&mut postfix("stop"));
+    succeed(&mut postfix.command("stop"));
     for (file, more) in [
         ("master.cf", &*pipe),
         ("main.cf", "virtual_transport = roost\nroost_destination_recipient_limit = 1\n"),
     ] {
-        write_file(&etc, file, &(std::fs::read_to_string(etc.join(file)).unwrap() + more));
+        write_file(etc, file, &(std::fs::read_to_string(etc.join(file)).unwrap() + more));
     }
-    succeed(&mut postfix("start"));
+    succeed(&mut postfix.command("start"));
     let reply = smtp(
         address,
         &["MAIL FROM:<>", &format!("RCPT TO:<{ADA}>"), "DATA", "Subject: piped\r\n\r\nhello\r\n."],

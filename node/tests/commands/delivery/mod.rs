@@ -3,7 +3,7 @@
 mod deliver_command;
 mod filters;
 mod lmtp;
-mod mail_servers;
+pub(crate) mod mail_servers;
 pub(crate) mod managesieve;
 mod mta_auth;
 mod sieve_programs;

@@ -1,0 +1,213 @@
+//! A client that changes nodes and sites between requests must keep a correct cache.
+
+use std::net::SocketAddr;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
+use testkit::client::Failure;
+use testkit::client::jmap::Jmap;
+use testkit::client::jmap_cache::JmapCache;
+
+use super::{Calls, Server, text};
+use crate::fixtures::node::{TIMEOUT, eventually, run};
+use crate::fixtures::pair::{addresses, pki, site_config};
+use crate::setup::demo::Demo;
+
+const MAILBOXES: [&str; 4] = ["INBOX", "One", "Two", "Top/Below"];
+
+struct Sites {
+    all: [Server; 2],
+    _pki: tempfile::TempDir,
+}
+
+impl Sites {
+    fn start() -> Self {
+        let pki = pki(&["a", "b"]);
+        let addresses = addresses::<2>();
+        let all = [0, 1].map(|own| Server::start_with(site_config(pki.path(), own, &addresses, ("", ""))));
+        all.iter().for_each(|site| site.node.wait_for_peers(true));
+        let sites = Self { all, _pki: pki };
+
+        // Both sites may start their logs at once. A state is portable from the first change that both have logged.
+        sites.converge();
+        sites.all[0].ada().import("Subject: first\n\nx\n", 1);
+        sites.converge();
+        sites
+    }
+
+    /// Waits until both sites show the same, with the same ids.
+    fn converge(&self) {
+        let shown = |site: &Server| {
+            let mut ada = site.ada();
+            let emails = ada.ok(
+                "Email/get",
+                json!({ "properties": ["threadId", "mailboxIds", "keywords", "receivedAt"] }),
+            );
+            [emails["list"].clone(), ada.ok("Mailbox/get", json!({}))["list"].take()]
+        };
+        eventually("the sites agree", || (shown(&self.all[0]) == shown(&self.all[1])).then_some(()));
+    }
+}
+
+/// Makes one random change by IMAP. The server may refuse it.
+fn change_by_imap(site: &Server, rng: &mut StdRng, number: u64) {
+    let [from, to] = [(); 2].map(|()| MAILBOXES[rng.random_range(0..MAILBOXES.len())]);
+    let some = ["1", "*", "1:2"][rng.random_range(0..3)];
+    let message = format!("Subject: {0}\r\nReferences: <{0}@x>\r\n\r\n{number}", rng.random_range(8..14));
+    let command = match rng.random_range(0..16) {
+        0..=4 => format!("APPEND {to} {{{}+}}\r\n{message}", message.len()),
+        5 | 6 => format!("STORE {some} {}FLAGS (\\Seen \\Flagged k)", ["+", "-"][rng.random_range(0..2)]),
+        7 => format!("STORE {some} {}FLAGS (\\Deleted)", ["+", "-"][rng.random_range(0..2)]),
+        8 => "STORE * +FLAGS (\\Deleted)\r\ny EXPUNGE".to_owned(),
+        9 => format!("COPY {some} {to}"),
+        10 | 11 => format!("MOVE {some} {to}"),
+        12 | 13 => format!("CREATE {to}\r\ny SUBSCRIBE {to}"),
+        14 if from != "INBOX" => format!("RENAME {from} {to}"),
+        _ => format!("DELETE {to}"),
+    };
+
+    let mut imap = site.imap();
+    imap.send_line(&format!("w SELECT {from}\r\nx {command}\r\nz LOGOUT"));
+    imap.read_rest();
+}
+
+/// Returns what the client had to fetch anew.
+fn sync_and_verify(cache: &mut JmapCache, client: &mut Jmap, page: usize) -> Vec<String> {
+    let mut dropped = Vec::new();
+    eventually("the account rests", || {
+        dropped.extend(cache.sync(client, page).unwrap());
+        cache.verify(client).unwrap().then_some(())
+    });
+    dropped
+}
+
+#[test]
+fn with_the_link_up_a_client_never_loses_its_emails_or_mailboxes_to_a_change_of_site_or_a_kill() {
+    let mut rng = StdRng::seed_from_u64(testkit::seed(1));
+    let mut sites = Sites::start();
+    let mut cache = JmapCache::default();
+
+    for number in 0..testkit::size("ROOST_JMAP_STEPS", 40, 400) {
+        for _ in 0..rng.random_range(1..4) {
+            change_by_imap(&sites.all[rng.random_range(0..2)], &mut rng, number);
+        }
+        if number % 13 == 12 {
+            let node = &mut sites.all[rng.random_range(0..2)].node;
+            node.kill();
+            node.start_again();
+            sites.all.iter().for_each(|site| site.node.wait_for_peers(true));
+        }
+
+        let dropped = sync_and_verify(
+            &mut cache,
+            &mut sites.all[rng.random_range(0..2)].ada(),
+            rng.random_range(8..30),
+        );
+        assert!(
+            dropped.iter().all(|why| why.contains("thread of a destroyed Email")),
+            "step {number}: {dropped:?}"
+        );
+    }
+    assert!(cache.emails().count() > 0);
+}
+
+#[test]
+fn the_cache_stays_correct_across_cuts_and_a_site_that_loses_its_data() {
+    let mut rng = StdRng::seed_from_u64(testkit::seed(1));
+    let mut sites = Sites::start();
+    let mut cache = JmapCache::default();
+
+    for round in 0..testkit::size("ROOST_JMAP_CUTS", 2, 12) {
+        sites.all[0].node.roost(&["replication", "pause", "b"]).ok();
+        let home = rng.random_range(0..2);
+        for number in 0..8 {
+            change_by_imap(&sites.all[number as usize % 2], &mut rng, number);
+            sync_and_verify(&mut cache, &mut sites.all[home].ada(), 8);
+        }
+        sites.all[0].node.roost(&["replication", "resume", "b"]).ok();
+        sites.converge();
+        sync_and_verify(&mut cache, &mut sites.all[1 - home].ada(), 8);
+
+        if round == 1 {
+            let node = &mut sites.all[1].node;
+            node.kill();
+            ["mail", "state"].iter().for_each(|name| std::fs::remove_dir_all(node.path(name)).unwrap());
+            node.start_again();
+            eventually("the account returns", || sites.all[1].ada().call("Mailbox/get", json!({})).ok());
+            sites.converge();
+            sync_and_verify(&mut cache, &mut sites.all[1].ada(), 8);
+        }
+    }
+}
+
+#[test]
+fn an_email_that_came_and_went_at_the_other_site_is_reported_as_destroyed() {
+    let sites = Sites::start();
+    let [mut at_a, mut at_b] = sites.all.each_ref().map(Server::ada);
+    sites.all[0].node.roost(&["replication", "pause", "b"]).ok();
+
+    // Site a assigns the UIDs, and is out of reach.
+    let id = at_b.import("Subject: passing\n\nx\n", 1);
+    assert_eq!(at_b.email(&id, &["subject"])["subject"], "passing");
+    let state = at_b.state();
+    assert_eq!(at_a.error("Email/changes", json!({ "sinceState": state })), "cannotCalculateChanges");
+    at_b.ok("Email/set", json!({ "destroy": [id] }));
+
+    sites.all[0].node.roost(&["replication", "resume", "b"]).ok();
+    let changes =
+        eventually("site a catches up", || at_a.call("Email/changes", json!({ "sinceState": state })).ok());
+    assert_eq!(changes["destroyed"], json!([id]));
+}
+
+/// Repeats the calls while a busy machine makes the site defer them.
+fn until_served<T>(mut calls: impl FnMut() -> Result<T, Failure>) -> T {
+    eventually("the site serves", || match calls() {
+        Err(Failure::Broken(why)) => panic!("{why}"),
+        outcome => outcome.ok(),
+    })
+}
+
+#[test]
+fn every_node_and_the_edge_serve_one_account_through_handovers_and_the_loss_of_its_owner() {
+    let demo = Demo::start(&[]);
+    let (user, password) = demo.login(1);
+    let site = &demo.value["sites"][0];
+    let listeners = [&site["edges"][0], &site["nodes"][0], &site["nodes"][1], &site["nodes"][2]];
+    let addresses = listeners.map(|listener| text(&listener["jmap"]).parse::<SocketAddr>().unwrap());
+    let login = |at: usize| Jmap::login(addresses[at], user, password, TIMEOUT);
+    let mut cache = JmapCache::default();
+    let mut follow = |at: usize| {
+        let dropped = until_served(|| {
+            let mut client = login(at)?;
+            let dropped = cache.sync(&mut client, 8)?;
+            cache.verify(&mut client).map(|_| dropped)
+        });
+        assert_eq!(dropped, Vec::<String>::new());
+        cache.emails().map(|email| text(&email["id"])).collect::<Vec<_>>()
+    };
+
+    let large = vec![b'x'; 1 << 20];
+    let blob = until_served(|| login(0)?.upload(&large));
+    for node in 1..=3 {
+        eventually("the move", || {
+            (run(&["--config", demo.config(0), "cluster", "move", user, &node.to_string()], b"").code == 0)
+                .then_some(())
+        });
+        let id = follow(node - 1).remove(0);
+        let event = until_served(|| {
+            let mut events = login(node % 3 + 1)?;
+            events.listen("types=Email", None)?;
+            let keyword = format!("keywords/k{}", rand::random::<u32>());
+            login(node - 1)?.call("Email/set", json!({ "update": { &id: { keyword: true } } }))?;
+            events.next_event()?.ok_or_else(|| Failure::Lost("the stream has ended".to_owned()))
+        });
+        assert_eq!(event["event"], "state");
+        assert_eq!(until_served(|| login(node - 1)?.download(&blob)), large);
+    }
+
+    kill(Pid::from_raw(demo.pid(2) as i32), Signal::SIGKILL).unwrap();
+    assert_eq!(follow(0).len(), 3);
+}

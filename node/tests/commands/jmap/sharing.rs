@@ -1,0 +1,103 @@
+//! Shared accounts.
+
+use serde_json::json;
+use testkit::client::jmap::{Jmap, strings};
+
+use super::{Calls, Server, text};
+use crate::fixtures::node::GRACE;
+
+/// Grace, whose calls go to Ada's account.
+fn guest(server: &Server, ada: &Jmap) -> Jmap {
+    let mut grace = server.grace();
+    grace.account.clone_from(&ada.account);
+    grace
+}
+
+#[test]
+fn a_guest_sees_only_the_shared_mailbox_and_loses_it_with_the_right() {
+    let server = Server::start();
+    let mut ada = server.ada();
+    let private = ada.import("Subject: plan\nMessage-ID: <p@x>\n\nprivate\n", 1);
+    let shared = ada.import("Subject: Re: plan\nReferences: <p@x>\n\nshared\n", 2);
+    let team = ada.create_mailbox("Team");
+    assert_eq!(ada.update("Email", &shared, json!({ format!("mailboxIds/{team}"): true })), "");
+    let mut imap = server.imap();
+    imap.request(&format!("c SETACL Team {GRACE} lr"), "c OK");
+
+    let mut grace = guest(&server, &ada);
+    let listed = &grace.session["accounts"][&ada.account];
+    assert_eq!((&listed["isPersonal"], &listed["isReadOnly"]), (&json!(false), &json!(true)));
+    assert_eq!(grace.ok("Mailbox/query", json!({}))["ids"], json!([team]));
+    assert_eq!(grace.query(json!({ "filter": { "text": "plan" } })), [&*shared]);
+    let email = grace.email(&shared, &["mailboxIds", "threadId"]);
+    assert_eq!(email["mailboxIds"], json!({ &team: true }));
+    assert_eq!(
+        grace.ok("Thread/get", json!({ "ids": [email["threadId"]] }))["list"][0]["emailIds"],
+        json!([shared])
+    );
+    assert!(grace.email(&private, &[]).is_null() && grace.download(&format!("M{private}")).is_err());
+    assert_eq!(grace.error("Identity/get", json!({})), "accountNotSupportedByMethod");
+
+    assert_eq!(grace.update("Email", &shared, json!({ "keywords/$seen": true })), "forbidden");
+    assert_eq!(grace.update("Mailbox", &team, json!({ "name": "Mine" })), "forbidden");
+    assert_eq!(
+        grace.ok("Email/set", json!({ "destroy": [shared] }))["notDestroyed"][&shared]["type"],
+        "forbidden"
+    );
+    assert!(grace.upload(b"x").is_err());
+
+    let state = grace.state();
+    ada.ok("Email/set", json!({ "destroy": [private] }));
+    assert_eq!(grace.state(), state);
+    assert_eq!(ada.update("Email", &shared, json!({ "keywords/a": true })), "");
+    let changes = grace.ok("Email/changes", json!({ "sinceState": state }));
+    assert_eq!((&changes["updated"], &changes["destroyed"]), (&json!([shared]), &json!([])));
+
+    imap.request(&format!("d DELETEACL Team {GRACE}"), "d OK");
+    assert_eq!(grace.error("Email/get", json!({ "ids": [shared] })), "accountNotFound");
+    assert!(grace.download(&format!("M{shared}")).is_err());
+}
+
+#[test]
+fn a_guest_moves_mail_between_accounts_and_has_a_seen_flag_of_their_own() {
+    let server = Server::start_adding("[acl]\nprivate_seen = true\n");
+    let mut ada = server.ada();
+    let id = ada.import("Subject: a\n\nx\n", 1);
+    let of_ada = ada.upload(b"private").unwrap();
+    server.imap().request(&format!("c SETACL INBOX {GRACE} lrswite"), "c OK");
+    let mut grace = guest(&server, &ada);
+    let mut events = server.grace();
+    events.listen("types=Email", None).unwrap();
+
+    let state = grace.state();
+    assert_eq!(grace.update("Email", &id, json!({ "keywords/$seen": true })), "");
+    assert_eq!([&mut grace, &mut ada].map(|client| client.mailbox("INBOX")["unreadEmails"].take()), [0, 1]);
+    assert_eq!(grace.ok("Email/changes", json!({ "sinceState": state }))["updated"], json!([id]));
+    assert_eq!(
+        events.next_event().unwrap().unwrap()["data"]["changed"][&ada.account]["Email"],
+        grace.state()
+    );
+    assert!(grace.download(&of_ada).is_err());
+
+    let mut own = server.grace();
+    let create = json!({ "c": { "id": id, "mailboxIds": { own.mailbox_id("INBOX"): true } } });
+    let responses = own.request(&[(
+        "Email/copy",
+        json!({ "fromAccountId": ada.account, "create": create, "onSuccessDestroyOriginal": true }),
+    )]);
+    let responses = responses.unwrap();
+    assert_eq!(strings(&responses[1][1]["destroyed"]), [id], "{responses:?}");
+    let copy =
+        own.email(&text(&responses[0][1]["created"]["c"]["id"]), &["keywords", "receivedAt", "blobId"]);
+    assert_eq!(
+        (&copy["keywords"], &copy["receivedAt"]),
+        (&json!({ "$seen": true }), &json!("2026-01-01T00:00:00Z"))
+    );
+    assert_eq!(server.node.count_in("INBOX"), 0);
+
+    let copied = grace.ok("Blob/copy", json!({ "fromAccountId": own.account, "blobIds": [copy["blobId"]] }));
+    assert_eq!(
+        grace.download(&text(&copied["copied"][text(&copy["blobId"])])).unwrap(),
+        b"Subject: a\r\n\r\nx\r\n"
+    );
+}

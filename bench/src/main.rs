@@ -17,6 +17,7 @@ mod database_logins;
 mod figure;
 mod growth;
 mod isolation;
+mod jmap;
 mod life_cycle;
 mod loads;
 mod machine;
@@ -126,6 +127,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
         println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
         println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
+        println!("{:<18} {}", jmap::NAME, jmap::ABOUT);
         println!("{:<18} {}", team::NAME, team::ABOUT);
         println!("{:<18} {}", account_catalog::NAME, account_catalog::ABOUT);
         println!("{:<18} {}", backup::NAME, backup::ABOUT);
@@ -172,6 +174,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
             arguments.messages,
             arguments.out.as_deref(),
         );
+    }
+    if only == jmap::NAME {
+        return jmap::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
     }
     if only == storage::NAME {
         return storage::measure(Stores::open(&arguments.data)?.path());

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cargo;
 use crate::runner::{self, Limits, Report};
+use crate::unpacked::{self, CYRUS};
 
 /// Environment variable that names an existing binary to use instead of building one.
 const SERVER: &str = "ROOST_BIN";
@@ -32,11 +33,15 @@ const TIMED: [&str; 14] = [
 pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {
     let is_profiled = options.iter().any(|option| option.starts_with("--profile"));
     let server = server_binary(root, if is_profiled { "profiling" } else { "release" })?;
+    if options.iter().any(|option| option.trim_start_matches("--only=") == "jmap") {
+        unpacked::unpack_if_possible(root, &CYRUS)?;
+    }
 
     let status = Command::new(build(root, "release", "bench")?)
         .args(options)
         .current_dir(root)
         .env(SERVER, server)
+        .env("ROOST_CYRUS", unpacked::directory(root, &CYRUS))
         .status();
     let status = status.context("cannot run the benchmark")?;
     ensure!(status.success(), "the benchmark failed ({status})");

@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use crate::runner::{self, Job, Report};
-use crate::{cargo, dovecot, exim, licences, packages, readme, release, seeds, soak, tidy};
+use crate::{cargo, dovecot, licences, packages, readme, release, seeds, soak, tidy, unpacked};
 
 const CLIPPY: &str = "clippy --workspace --all-targets -- -D warnings";
 
@@ -66,7 +66,7 @@ pub(crate) fn prepare(root: &Path) -> Result<Vec<Job>> {
             let installing = scope.spawn(|| {
                 packages::install_if_possible(root)?;
                 crate::registries::install_for_gate(root);
-                exim::unpack_if_possible(root)?;
+                unpacked::unpack_if_possible(root, &unpacked::EXIM)?;
                 dovecot::unpack_if_possible(root)
             });
             let tests = runner::build_tests(root);

@@ -7,7 +7,6 @@ mod changed;
 mod ci;
 mod dist;
 mod dovecot;
-mod exim;
 mod layers;
 mod licences;
 mod links;
@@ -19,6 +18,7 @@ mod runner;
 mod seeds;
 mod soak;
 mod tidy;
+mod unpacked;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
         ["licences"] => licences::run(&root),
         ["readme"] => readme::run(&root),
         ["packages"] => packages::install(&root)
-            .and_then(|()| exim::unpack_if_possible(&root))
+            .and_then(|()| unpacked::unpack_if_possible(&root, &unpacked::EXIM))
             .and_then(|()| dovecot::unpack_if_possible(&root)),
         _ => {
             eprint!("{USAGE}");

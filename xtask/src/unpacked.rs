@@ -1,7 +1,7 @@
-//! Debian's Exim for the tests. It conflicts with Postfix, so it is unpacked below `target` instead of being installed.
+//! Debian's servers that conflict with Postfix or Dovecot. They are unpacked below `target` instead of being installed.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
@@ -9,16 +9,28 @@ use crate::cargo::target_directory;
 use crate::dovecot::extract;
 use crate::packages::{apt_get, is_root_on_debian};
 
-/// The light daemon lacks the `dovecot` authenticator.
-const PACKAGE: &str = "exim4-daemon-heavy";
+pub(crate) struct Server {
+    name: &'static str,
+    packages: &'static [&'static str],
+}
 
-/// Unpacks Exim and any libraries that the machine lacks. Does nothing unless run as root on Debian.
-pub(crate) fn unpack_if_possible(root: &Path) -> Result<()> {
-    let (unpacked, making) =
-        (target_directory(root).join("exim"), target_directory(root).join("exim.making"));
+/// The light daemon lacks the `dovecot` authenticator.
+pub(crate) const EXIM: Server = Server { name: "exim", packages: &["exim4-daemon-heavy"] };
+/// The HTTP server, and so JMAP, is in the second package.
+pub(crate) const CYRUS: Server = Server { name: "cyrus", packages: &["cyrus-imapd", "cyrus-caldav"] };
+
+pub(crate) fn directory(root: &Path, server: &Server) -> PathBuf {
+    target_directory(root).join(server.name)
+}
+
+/// Unpacks a server and any libraries that the machine lacks. Does nothing unless run as root on Debian.
+pub(crate) fn unpack_if_possible(root: &Path, server: &Server) -> Result<()> {
+    let unpacked = directory(root, server);
     if !is_root_on_debian() || unpacked.exists() {
         return Ok(());
     }
+
+    let making = unpacked.with_extension("making");
     fs::create_dir_all(making.join("archives/partial"))?;
     let archives = format!("-oDir::Cache::archives={}", making.join("archives").display());
     let options = [
@@ -29,7 +41,7 @@ pub(crate) fn unpack_if_possible(root: &Path) -> Result<()> {
         "--no-install-recommends",
         "-oAPT::Sandbox::User=root",
     ];
-    let download = || apt_get(&[&["install", &archives][..], &options, &[PACKAGE]].concat());
+    let download = || apt_get(&[&["install", &archives][..], &options, server.packages].concat());
     // The machine's package lists may be missing or out of date.
     download().or_else(|_| apt_get(&["update", "-qq"]).and_then(|()| download()))?;
     extract(&making, &unpacked)

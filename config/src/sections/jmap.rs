@@ -7,7 +7,7 @@ use crate::section::section;
 section! {
     /// `[jmap]`
     Jmap requires [] {
-        /// The URL under which clients reach listen.jmap behind a reverse proxy, such as "https://mail.example.org".
+        /// The URL under which clients reach listen.jmap behind a reverse proxy, including its scheme.
         /// If unset, URLs are built from the Host field of each request.
         url: Option<String> = None,
         /// Host and port of the MTA that relays the mail of JMAP clients, such as "127.0.0.1:25". If unset, clients

@@ -5,7 +5,7 @@ use testkit::storage::{P256, bucket_keys, encryption_keys};
 
 use super::*;
 use crate::backup::fixture::TO_DIRECTORY;
-use crate::fixtures::node::{GRACE, eventually, has_root, run};
+use crate::fixtures::node::{GRACE, TIMEOUT, eventually, has_root, run};
 use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::pair::{Pair, pair};
 use crate::user_databases::deliver;
@@ -93,8 +93,15 @@ fn encryption_and_a_second_site_work() {
         assert_eq!(shell(site, "grep -rli marmalade home || true"), "");
     }
 
+    // The scan at a site's start opens listed users that have no account, as a deleted one has not.
+    for site in [&a, &b] {
+        eventually("the scans end", || (!site.path("mail/.roost/refilling").exists()).then_some(()));
+    }
     a.roost(&["account", "delete", ADA, "--yes"]).ok();
-    eventually("site b has deleted it", || shell(&b, "ls -A home/ada").is_empty().then_some(()));
+
+    let files = || shell(&b, "find home/ada -mindepth 1");
+    let emptied = testkit::wait::until(TIMEOUT, || files().is_empty().then_some(()));
+    assert!(emptied.is_some(), "site b has kept:\n{}", files());
 }
 
 #[test]

@@ -338,7 +338,10 @@ struct Lists {
 impl Lists {
     fn add(&mut self, id: String, count_before: i64, count_after: i64, knowledge: Knowledge) {
         let may_know = count_before > 0 || knowledge == Knowledge::AtLeast;
-        if count_after > 0 && count_before <= 0 {
+        // At another site, the client may have seen the object destroyed by a change that lost a conflict.
+        let may_lack = count_before <= 0 || knowledge == Knowledge::AtLeast;
+
+        if count_after > 0 && may_lack {
             self.created.push(id.clone());
         }
         if may_know {

@@ -162,6 +162,31 @@ fn an_email_that_came_and_went_at_the_other_site_is_reported_as_destroyed() {
     assert_eq!(changes["destroyed"], json!([id]));
 }
 
+#[test]
+fn a_mailbox_whose_deletion_lost_to_new_mail_returns_to_a_client_that_saw_it_go() {
+    let sites = Sites::start();
+    let run_at = |site: usize, command: &str| {
+        let mut imap = sites.all[site].imap();
+        imap.send_line(&format!("x {command}\r\nz LOGOUT"));
+        imap.read_rest();
+    };
+    run_at(0, "CREATE One");
+    sites.converge();
+
+    sites.all[0].node.roost(&["replication", "pause", "b"]).ok();
+    run_at(0, "APPEND One {14+}\r\nSubject: x\r\n\r\n");
+    run_at(1, "DELETE One");
+    let state = sites.all[1].ada().state();
+    sites.all[0].node.roost(&["replication", "resume", "b"]).ok();
+    sites.converge();
+
+    let mut at_a = sites.all[0].ada();
+    let one = at_a.ok("Mailbox/query", json!({ "filter": { "name": "One" } }))["ids"][0].take();
+    let changes =
+        eventually("site a catches up", || at_a.call("Mailbox/changes", json!({ "sinceState": state })).ok());
+    assert!(changes["created"].as_array().unwrap().contains(&one), "{one} is not new in {changes}");
+}
+
 /// Repeats the calls while a busy machine makes the site defer them.
 fn until_served<T>(mut calls: impl FnMut() -> Result<T, Failure>) -> T {
     eventually("the site serves", || match calls() {

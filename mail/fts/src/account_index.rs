@@ -257,6 +257,7 @@ fn narrow_keys(query: &Query, candidates: &mut Candidates<'_>) -> Result<Query, 
         | Query::SavedBefore(_)
         | Query::ModSeqFrom(_)
         | Query::Message(_)
+        | Query::Thread(_)
         | Query::SentFrom(_)
         | Query::SentBefore(_) => None,
     };

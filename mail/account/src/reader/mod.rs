@@ -18,6 +18,7 @@ mod recent;
 mod search;
 pub mod sort;
 pub(crate) mod source;
+pub mod thread_id;
 mod window;
 
 use std::sync::Arc;

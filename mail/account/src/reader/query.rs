@@ -5,6 +5,7 @@
 
 use model::{Flag, MessageId, ModSeq, Uid};
 
+use crate::ThreadId;
 use crate::snapshot::MessageView;
 
 /// A condition on one message.
@@ -28,6 +29,7 @@ pub enum Query {
     /// The modseq is at least this value (RFC 7162 §3.1.5).
     ModSeqFrom(ModSeq),
     Message(MessageId),
+    Thread(ThreadId),
     /// The day written in `Date:` is on or after this one, in days since 1970-01-01 (RFC 3501 §6.4.4 SENTON).
     SentFrom(i64),
     SentBefore(i64),
@@ -116,9 +118,12 @@ impl Query {
             Self::SavedBefore(before) => Some(message.save_date < *before),
             Self::ModSeqFrom(from) => Some(message.modseq >= *from),
             Self::Message(id) => Some(message.message == *id),
-            Self::SentFrom(_) | Self::SentBefore(_) | Self::Header { .. } | Self::Body(_) | Self::Text(_) => {
-                None
-            }
+            Self::Thread(_)
+            | Self::SentFrom(_)
+            | Self::SentBefore(_)
+            | Self::Header { .. }
+            | Self::Body(_)
+            | Self::Text(_) => None,
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
 use crate::reader::parallel;
 use crate::reader::query::Query;
+use crate::reader::thread_id::ThreadId;
 use crate::snapshot::MessageView;
 
 /// The cost of a search key that needs the whole message.
@@ -98,6 +99,7 @@ enum PreparedQuery<'a> {
     Header(&'a str, Needle),
     Body(Needle),
     Text(Needle),
+    Thread(ThreadId),
     Sent {
         day: i64,
         before: bool,
@@ -115,6 +117,7 @@ impl<'a> PreparedQuery<'a> {
             Query::Header { name, contains } => Self::Header(name, Needle::new(contains, accents)),
             Query::Body(text) => Self::Body(Needle::new(text, accents)),
             Query::Text(text) => Self::Text(Needle::new(text, accents)),
+            Query::Thread(id) => Self::Thread(*id),
             Query::SentFrom(day) => Self::Sent { day: *day, before: false },
             Query::SentBefore(day) => Self::Sent { day: *day, before: true },
             Query::All
@@ -142,6 +145,7 @@ impl<'a> PreparedQuery<'a> {
     fn fields(&self) -> Fields {
         match self {
             Self::Header(name, _) => Fields::named([name]),
+            Self::Thread(_) => ThreadId::fields(),
             Self::Sent { .. } => Fields::named(["date"]),
             Self::Known(_) | Self::Body(_) | Self::Text(_) => Fields::NONE,
             Self::And(parts) | Self::Or(parts) => {
@@ -155,7 +159,7 @@ impl<'a> PreparedQuery<'a> {
     fn cost(&self) -> u8 {
         match self {
             Self::Known(_) => 0,
-            Self::Header(..) | Self::Sent { .. } => 1,
+            Self::Header(..) | Self::Thread(_) | Self::Sent { .. } => 1,
             Self::Body(_) | Self::Text(_) => WHOLE_MESSAGE,
             Self::And(parts) | Self::Or(parts) => parts.iter().map(Self::cost).max().unwrap_or(0),
             Self::Not(part) => part.cost(),
@@ -195,6 +199,7 @@ impl Search<'_> {
                 }
                 Ok(false)
             }
+            PreparedQuery::Thread(id) => Ok(ThreadId::of(self.message.message, self.header) == *id),
             PreparedQuery::Sent { day, before } => Ok(self.was_sent(*day, *before)),
             PreparedQuery::Header(name, needle) => Ok(needle.is_in_field(self.header, name.as_bytes())),
             PreparedQuery::Body(needle) => self.scan(|root, window| needle.is_in_body(root, window)),

@@ -15,8 +15,8 @@ use model::{MailboxId, MessageId, ModSeq, SystemFlag};
 
 use crate::scope::Scope;
 use crate::{Host, Result};
+pub(crate) use account::ThreadId;
 pub(crate) use email::{Email, Placement};
-pub(crate) use thread_ids::ThreadId;
 use thread_ids::ThreadTable;
 
 /// The number of messages whose headers are read at a time.

@@ -4,16 +4,11 @@
 //! files therefore hold only facts that stay true. A stale owner may replace them, and a lost one is derived again.
 
 use account::snapshot::change_log::{ChangeLog, Subject};
-use account::{Fields, MessageView, ReadError};
+use account::{MessageView, ReadError, ThreadId};
 use foldhash::{HashMap, HashSet};
-use message::header::fields_named;
 use model::{MailboxId, MessageId};
 
 use crate::{Files, Host, Result};
-
-/// The first identifier in the first of these fields that has one stands for the thread's root.
-const ROOT_FIELDS: [&str; 3] = ["references", "in-reply-to", "message-id"];
-const FIELD_BYTES_MAX: usize = 4096;
 
 const ALL_FILE: &str = "threads";
 /// Has the pairs that the other file lacks, so that a new message costs a small write.
@@ -21,36 +16,6 @@ const RECENT_FILE: &str = "threads-recent";
 const RECENT_MAX: usize = 1024;
 const FILE_BYTES_MAX: usize = 1 << 30;
 const PAIR_BYTES: usize = 32;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct ThreadId([u8; 16]);
-
-impl ThreadId {
-    /// A hash of the root reference and the base subject. Clients store the result, so this function must not change.
-    pub(crate) fn of(message: MessageId, header: &[u8]) -> Self {
-        let value_of =
-            |name: &str| Some(fields_named(header, name.as_bytes()).next()?.unfolded(FIELD_BYTES_MAX));
-        let root = ROOT_FIELDS.into_iter().find_map(|name| message::ids(&value_of(name)?).next());
-        let root = root.unwrap_or_else(|| message.as_bytes().to_vec());
-        let subject = message::Subject::of(&value_of("subject").unwrap_or_default());
-
-        let mut hasher = blake3::Hasher::new_derive_key("roost 2026 thread id");
-        hasher.update(&(root.len() as u64).to_le_bytes()).update(&root).update(subject.base.as_bytes());
-        let mut id = [0; 16];
-        hasher.finalize_xof().fill(&mut id);
-        Self(id)
-    }
-
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        crate::standard::parse_id(text.strip_prefix('T')?).map(Self)
-    }
-}
-
-impl std::fmt::Display for ThreadId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "T{}", hex::encode(self.0))
-    }
-}
 
 #[derive(Default)]
 pub(super) struct ThreadTable {
@@ -86,7 +51,7 @@ impl ThreadTable {
             return Ok(());
         }
 
-        let fields = Fields::named(ROOT_FIELDS.into_iter().chain(["subject"]));
+        let fields = ThreadId::fields();
         for (message, header) in
             unknown.iter().zip(host.reader()?.headers(host.now(), mailbox, &unknown, fields))
         {
@@ -149,31 +114,4 @@ fn read_pairs(files: &Files, name: &str) -> Vec<(MessageId, ThreadId)> {
         Some((MessageId::from_bytes(*message), ThreadId(thread.try_into().ok()?)))
     };
     pairs.map(|(pairs, _)| pairs.chunks_exact(PAIR_BYTES).filter_map(pair).collect()).unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn thread(message: u8, header: &str) -> String {
-        ThreadId::of(MessageId::from_bytes([message; 16]), header.as_bytes()).to_string()
-    }
-
-    #[test]
-    fn thread_ids_are_frozen() {
-        let ids = [thread(1, "Message-ID: <a@x>\r\nSubject: Grüße\r\n"), thread(1, "")];
-        assert_eq!(ids, ["Tfe703d6ad21500c7f508d9416dc51b65", "Te307887deb15c27fc11df1876b6dbab9"]);
-    }
-
-    #[test]
-    fn replies_join_the_root_unless_their_subject_is_new() {
-        let root = thread(1, "Message-ID: <a@x>\r\nSubject: Plan\r\n");
-        assert_eq!(thread(2, "Message-ID: <b@x>\r\nIn-Reply-To: <a@x>\r\nSubject: Re: plan\r\n"), root);
-        assert_eq!(
-            thread(3, "In-Reply-To: <b@x>\r\nReferences: <a@x>\r\n <b@x>\r\nSubject: Fwd: Plan\r\n"),
-            root
-        );
-        assert_ne!(thread(4, "References: <a@x>\r\nSubject: Lunch\r\n"), root);
-        assert_ne!(thread(5, "Subject: Plan\r\n"), thread(6, "Subject: Plan\r\n"));
-    }
 }

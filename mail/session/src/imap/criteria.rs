@@ -95,8 +95,7 @@ impl Criteria<'_> {
                 Query::ModSeqFrom(ClientModSeq::of(self.site, self.translated, *from).modseq())
             }
             SearchKey::EmailId(id) => MessageId::parse_hex(id).map_or(Query::None, Query::Message),
-            // Roost assigns no thread IDs (RFC 8474 §5.2).
-            SearchKey::ThreadId(_) => Query::None,
+            SearchKey::ThreadId(id) => account::ThreadId::parse(id).map_or(Query::None, Query::Thread),
             // A session has replaced these keys, and no other caller accepts them.
             SearchKey::Mailbox(_) | SearchKey::RealUid(_) => Query::None,
             SearchKey::Sequence(set) | SearchKey::Uid(set) if set.is_saved() => {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use account::Fields;
+use account::{Fields, ThreadId};
 use bytes::{Bytes, BytesMut};
 use codec::imap::date::DateTime;
 use codec::imap::{FetchItem, FetchWriter, Partial, Section, SectionText};
@@ -16,7 +16,7 @@ use super::fetch_marks::MarksPlan;
 use super::updates::flag_names;
 use crate::Description;
 
-/// Maximum bytes of an uncached header to read for HEADER.FIELDS and HEADER.FIELDS.NOT. The rest is ignored.
+/// Maximum bytes of an uncached header to read for HEADER.FIELDS, HEADER.FIELDS.NOT and THREADID. The rest is ignored.
 const FILTERED_HEADER_MAX: u64 = 4 << 20;
 
 /// The items in every response of one FETCH command.
@@ -103,6 +103,7 @@ impl FetchPlan {
 fn fields_of(item: &FetchItem) -> Fields {
     match item {
         FetchItem::Envelope => Fields::ENVELOPE,
+        FetchItem::ThreadId => ThreadId::fields(),
         FetchItem::BodyStructure => Fields::STRUCTURE,
         FetchItem::Body | FetchItem::Binary { .. } | FetchItem::BinarySize(_) => Fields::PARTS,
         FetchItem::Preview | FetchItem::Snippet => Fields::PREVIEW,
@@ -117,8 +118,7 @@ fn fields_of(item: &FetchItem) -> Fields {
         | FetchItem::ModSeq
         | FetchItem::EmailId
         | FetchItem::Mailbox
-        | FetchItem::RealUid
-        | FetchItem::ThreadId => Fields::NONE,
+        | FetchItem::RealUid => Fields::NONE,
     }
 }
 
@@ -182,6 +182,17 @@ struct SectionRead {
     /// The item's index and the bytes collected so far, if this is a header to filter. Otherwise bytes are
     /// sent as they arrive.
     picking: Option<(usize, BytesMut)>,
+}
+
+impl SectionRead {
+    /// Collects a header for the item at `place`.
+    fn of_header(place: usize, span: Span) -> Self {
+        Self {
+            next: span.offset,
+            left: span.len.min(FILTERED_HEADER_MAX),
+            picking: Some((place, BytesMut::new())),
+        }
+    }
 }
 
 /// Where the octets of an item come from.
@@ -266,7 +277,7 @@ impl FetchLine {
             if let Some((place, header)) = done.and_then(|reading| reading.picking)
                 && let Some(item) = shape.items.get(place)
             {
-                self.write_filtered(item, &header);
+                self.write_from_header(item, &header);
             }
             if let Some(reading) = &self.reading {
                 return FetchNeed::Octets { offset: reading.next, length: reading.left };
@@ -333,7 +344,13 @@ impl FetchLine {
             FetchItem::RealUid => {
                 writer.real_uid(out, self.message.origin.as_ref().map_or(view.uid, |origin| origin.uid))
             }
-            FetchItem::ThreadId => writer.thread_id(out, None),
+            FetchItem::ThreadId => {
+                let Some(description) = description else { return writer.thread_id(out, None) };
+                match description.header(item.fields) {
+                    Some(header) => self.write_from_header(item, &header),
+                    None => self.reading = Some(SectionRead::of_header(place, description.header_span())),
+                }
+            }
             FetchItem::Preview => writer.preview(out, description.map_or(b"", Description::preview)),
             FetchItem::Snippet => writer.snippet(out, description.map_or(b"", Description::preview)),
             FetchItem::Envelope => {
@@ -373,11 +390,7 @@ impl FetchLine {
             }
             Source::Inline(octets) => self.write_literal(item, *partial, &octets),
             Source::At(span) => self.begin_read(item, span, *partial),
-            Source::PickFrom(span) => {
-                let left = span.len.min(FILTERED_HEADER_MAX);
-                let picking = Some((place, BytesMut::new()));
-                self.reading = Some(SectionRead { next: span.offset, left, picking });
-            }
+            Source::PickFrom(span) => self.reading = Some(SectionRead::of_header(place, span)),
         }
     }
 
@@ -425,10 +438,13 @@ impl FetchLine {
         }
     }
 
-    fn write_filtered(&mut self, item: &Item, header: &[u8]) {
+    fn write_from_header(&mut self, item: &Item, header: &[u8]) {
         if let Some((section, partial)) = &item.octets {
             let octets = filter_header(section, header);
             self.write_literal(item, *partial, &octets);
+        } else if let (FetchItem::ThreadId, Some(writer)) = (&item.requested, &mut self.writer) {
+            let id = ThreadId::of(self.message.view.message, header);
+            writer.thread_id(&mut self.text, Some(&id.to_string()));
         }
     }
 

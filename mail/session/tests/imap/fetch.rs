@@ -19,8 +19,8 @@ fn items_in_the_snapshot_need_no_reads() {
         S: * 1 FETCH (FLAGS (\\Recent) UID 1 RFC822.SIZE ... INTERNALDATE \" 2-Jan-2026 03:04:05 +0000\")
         S: * 2 FETCH (FLAGS (\\Recent) UID 2 RFC822.SIZE ...)
         S: a OK Fetch completed
-        C: b UID FETCH 2:9 (EMAILID THREADID)
-        S: * 2 FETCH (UID 2 EMAILID (...) THREADID NIL)
+        C: b UID FETCH 2:9 (EMAILID)
+        S: * 2 FETCH (UID 2 EMAILID (...))
         S: b OK Fetch completed
         C: c UID FETCH 77 FLAGS
         S: c OK Fetch completed
@@ -36,7 +36,7 @@ fn items_in_the_snapshot_need_no_reads() {
 
 #[test]
 fn the_flags_fast_path_matches_the_general_path() {
-    for (more, output) in [("", ""), (" THREADID", " THREADID NIL")] {
+    for (more, output) in [("", ""), (" EMAILID", " EMAILID (...)")] {
         let mut world = selected("deliver INBOX one\ndeliver INBOX two\ndeliver INBOX three");
         let script = format!(
             "

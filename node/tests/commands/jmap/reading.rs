@@ -177,3 +177,26 @@ fn the_examples_of_the_manual_work() {
     let output = std::process::Command::new("sh").args(["-ec", &script]).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains(r#""subject":"Tables""#), "{output:?}");
 }
+
+#[test]
+fn imap_fetches_and_searches_the_thread_ids_of_jmap() {
+    let server = Server::start();
+    let mut ada = server.ada();
+    // The field cache leaves out a header of this length.
+    let references: String = (0..20_000).map(|number| format!("\n <{number}@x>")).collect();
+    let ids = [
+        ada.import("Subject: plan\nMessage-ID: <p@x>\n\nx\n", 1),
+        ada.import("Subject: other\n\nx\n", 2),
+        ada.import(&format!("References: <p@x>{references}\nSubject: Re: plan\n\nx\n"), 3),
+    ];
+    let threads = ids.map(|id| text(&ada.email(&id, &["threadId"])["threadId"]));
+
+    let mut imap = server.imap();
+    let fetched = imap.request("c FETCH 1:* (THREADID UID)", "c OK");
+    for (uid, thread) in (1..).zip(&threads) {
+        assert!(fetched.contains(&format!("(THREADID ({thread}) UID {uid})")), "{fetched}");
+    }
+
+    let found = imap.request(&format!("d SEARCH THREADID {}", threads[0]), "d OK");
+    assert!(found.contains("* SEARCH 1 3\r\n"), "{found}");
+}

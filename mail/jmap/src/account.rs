@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::index::Index;
+use crate::index::{Index, ThreadTable};
 use crate::scope::Scope;
 use crate::standard::parse;
 use crate::{Error, ErrorKind, Host, Object, Options, Result, States, Work};
@@ -31,6 +31,7 @@ const UID_WAITS: usize = 10;
 pub struct Cache {
     /// By user, because a guest's index has only what the guest may read.
     indexes: Mutex<HashMap<String, Arc<AsyncMutex<Index>>>>,
+    thread_ids: Arc<ThreadTable>,
     /// Held from the test of `ifInState` until the last change of a call.
     writing: AsyncMutex<()>,
     scanned_us: AtomicU64,
@@ -43,6 +44,11 @@ impl Cache {
     /// The number of Emails in all indexes, which determines their memory.
     pub fn emails(&self) -> usize {
         self.emails.load(Ordering::Relaxed)
+    }
+
+    fn index_of(&self, user: &str) -> Arc<AsyncMutex<Index>> {
+        let empty = || Arc::new(AsyncMutex::new(Index::new(&self.thread_ids)));
+        Arc::clone(self.indexes.lock().entry(user.to_owned()).or_insert_with(empty))
     }
 }
 
@@ -242,8 +248,7 @@ impl Account {
         &self,
         job: impl FnOnce(&dyn Host, &Scope, &Index) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let index = Arc::clone(self.cache.indexes.lock().entry(self.user().to_owned()).or_default());
-        let mut index = index.lock_owned().await;
+        let mut index = self.cache.index_of(self.user()).lock_owned().await;
         let scope = self.scope()?;
         let cache = Arc::clone(&self.cache);
 

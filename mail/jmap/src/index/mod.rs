@@ -7,6 +7,7 @@ mod email;
 mod thread_ids;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use account::snapshot::change_log::Subject;
 use account::{MailboxView, MessageView};
@@ -17,7 +18,7 @@ use crate::scope::Scope;
 use crate::{Host, Result};
 pub(crate) use account::ThreadId;
 pub(crate) use email::{Email, Placement};
-use thread_ids::ThreadTable;
+pub(crate) use thread_ids::ThreadTable;
 
 /// The number of messages whose headers are read at a time.
 const BATCH: usize = 1024;
@@ -33,7 +34,7 @@ pub(crate) struct Index {
     by_date: ByDate,
     threads: HashMap<ThreadId, Vec<MessageId>>,
     mailboxes: HashMap<MailboxId, Contents>,
-    thread_ids: ThreadTable,
+    thread_ids: Arc<ThreadTable>,
 }
 
 struct Version {
@@ -71,6 +72,10 @@ impl Tally {
 }
 
 impl Index {
+    pub(crate) fn new(thread_ids: &Arc<ThreadTable>) -> Self {
+        Self { thread_ids: Arc::clone(thread_ids), ..Self::default() }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.emails.len()
     }
@@ -120,14 +125,15 @@ impl Index {
 
         let rights_digest = scope.rights_digest().to_owned();
         self.reflects = Some(Version { modseq: scope.log.last(), rights_digest });
-        if scope.guest.is_none() {
-            self.thread_ids.save(&host.files(), &scope.log, |id| self.emails.contains_key(&id));
-        }
+        self.thread_ids.save(&host.files(), scope);
         Ok(())
     }
 
     fn rebuild(&mut self, host: &dyn Host, scope: &Scope) -> Result<()> {
-        *self = Self { thread_ids: ThreadTable::load(&host.files()), ..Self::default() };
+        *self = Self::new(&self.thread_ids);
+        self.emails.reserve(scope.views().map(|view| view.len() as usize).sum());
+
+        self.thread_ids.load(&host.files());
         crate::blob::remove_old_uploads(host);
         scope.views().try_for_each(|view| self.add_all(host, view, view.scan()))
     }
@@ -168,10 +174,10 @@ impl Index {
         let mut messages = messages.filter(is_present).peekable();
         while messages.peek().is_some() {
             let batch: Vec<MessageView> = messages.by_ref().take(BATCH).collect();
-            self.thread_ids.learn(host, view.id, &batch)?;
-            for message in batch {
+            let threads = self.thread_ids.learn(host, view.id, &batch)?;
+            for (message, thread) in batch.into_iter().zip(threads) {
                 let id = message.message;
-                let thread = self.thread_ids.get(id).unwrap_or_else(|| ThreadId::of(id, b""));
+                let thread = thread.unwrap_or_else(|| ThreadId::of(id, b""));
                 let mut email = self.take(id).unwrap_or_else(|| Email::new(thread, message.wire_size));
                 email.place(Placement::of(view.id, &message));
                 self.put(id, email);

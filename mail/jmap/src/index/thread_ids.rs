@@ -1,13 +1,15 @@
-//! Thread ids, and the files that spare the next owner from reading every header again.
+//! The thread ids of an account's messages, and the files that spare the next owner from reading every header again.
 //!
 //! A thread id depends only on the message itself, so it is the same at all sites and never changes (RFC 8621 §3). The
 //! files therefore hold only facts that stay true. A stale owner may replace them, and a lost one is derived again.
 
-use account::snapshot::change_log::{ChangeLog, Subject};
+use account::snapshot::change_log::Subject;
 use account::{MessageView, ReadError, ThreadId};
 use foldhash::{HashMap, HashSet};
 use model::{MailboxId, MessageId};
+use parking_lot::Mutex;
 
+use crate::scope::Scope;
 use crate::{Files, Host, Result};
 
 const ALL_FILE: &str = "threads";
@@ -17,8 +19,12 @@ const RECENT_MAX: usize = 1024;
 const FILE_BYTES_MAX: usize = 1 << 30;
 const PAIR_BYTES: usize = 32;
 
+/// The indexes of the account's user and of its guests share one table.
 #[derive(Default)]
-pub(super) struct ThreadTable {
+pub(crate) struct ThreadTable(Mutex<Pairs>);
+
+#[derive(Default)]
+struct Pairs {
     known: HashMap<MessageId, ThreadId>,
     /// The messages that [`ALL_FILE`] lacks.
     recent: Vec<MessageId>,
@@ -27,59 +33,74 @@ pub(super) struct ThreadTable {
 }
 
 impl ThreadTable {
-    pub(super) fn load(files: &Files) -> Self {
+    pub(super) fn load(&self, files: &Files) {
+        let mut pairs = self.0.lock();
         let recent = read_pairs(files, RECENT_FILE);
         let ids: Vec<MessageId> = recent.iter().map(|(id, _)| *id).collect();
         let known = read_pairs(files, ALL_FILE).into_iter().chain(recent).collect();
-        Self { known, saved: ids.len(), recent: ids }
+        *pairs = Pairs { known, saved: ids.len(), recent: ids };
     }
 
     pub(super) fn get(&self, id: MessageId) -> Option<ThreadId> {
-        self.known.get(&id).copied()
+        self.0.lock().known.get(&id).copied()
     }
 
-    /// Reads the headers of those messages whose thread is unknown. A damaged message stays unknown.
+    /// The thread of each message. Reads the headers of those whose thread is unknown. A damaged message stays unknown.
     pub(super) fn learn(
-        &mut self,
+        &self,
         host: &dyn Host,
         mailbox: MailboxId,
         messages: &[MessageView],
-    ) -> Result<()> {
-        let unknown: Vec<MessageView> =
-            messages.iter().filter(|message| !self.known.contains_key(&message.message)).cloned().collect();
-        if unknown.is_empty() {
-            return Ok(());
+    ) -> Result<Vec<Option<ThreadId>>> {
+        let mut threads: Vec<Option<ThreadId>> =
+            messages.iter().map(|message| self.get(message.message)).collect();
+        let gaps: Vec<usize> = (0..messages.len()).filter(|at| threads[*at].is_none()).collect();
+        if gaps.is_empty() {
+            return Ok(threads);
         }
 
-        let fields = ThreadId::fields();
-        for (message, header) in
-            unknown.iter().zip(host.reader()?.headers(host.now(), mailbox, &unknown, fields))
-        {
-            match header {
-                Ok(header) => {
-                    self.known.insert(message.message, ThreadId::of(message.message, &header));
-                    self.recent.push(message.message);
-                }
+        let unknown: Vec<MessageView> = gaps.iter().map(|at| messages[*at].clone()).collect();
+        let headers = host.reader()?.headers(host.now(), mailbox, &unknown, ThreadId::fields());
+        for (at, header) in gaps.into_iter().zip(headers) {
+            let id = messages[at].message;
+            let thread = match header {
+                Ok(header) => ThreadId::of(id, &header),
                 Err(error @ ReadError::Unavailable(_)) => return Err(error.into()),
-                Err(ReadError::Gone | ReadError::Failed(_)) => {}
-            }
+                Err(ReadError::Gone | ReadError::Failed(_)) => continue,
+            };
+            threads[at] = Some(thread);
+            self.0.lock().add(id, thread);
         }
-        Ok(())
+        Ok(threads)
     }
 
     /// Keeps the thread of a destroyed Email for as long as the log names it.
-    pub(super) fn save(&mut self, files: &Files, log: &ChangeLog, exists: impl Fn(MessageId) -> bool) {
+    pub(super) fn save(&self, files: &Files, scope: &Scope) {
+        self.0.lock().save(files, scope);
+    }
+}
+
+impl Pairs {
+    fn add(&mut self, id: MessageId, thread: ThreadId) {
+        if self.known.insert(id, thread).is_none() {
+            self.recent.push(id);
+        }
+    }
+
+    fn save(&mut self, files: &Files, scope: &Scope) {
         if self.saved == self.recent.len() {
             return;
         }
 
         if self.recent.len() > RECENT_MAX {
-            let logged = log.rows().filter_map(|row| match row.subject {
+            let logged = scope.log.rows().filter_map(|row| match row.subject {
                 Subject::Message { id, .. } => Some(id),
                 Subject::Mailbox(_) => None,
             });
-            let logged: HashSet<MessageId> = logged.collect();
-            self.known.retain(|id, _| exists(*id) || logged.contains(id));
+            let stored = scope.whole.mailboxes.views().flat_map(|(_, view)| view.scan());
+            let needed: HashSet<MessageId> = stored.map(|message| message.message).chain(logged).collect();
+
+            self.known.retain(|id, _| needed.contains(id));
             self.write(files, ALL_FILE, self.known.keys());
             self.recent = Vec::new();
         }
@@ -90,7 +111,7 @@ impl ThreadTable {
     /// A file is a series of message ids and thread ids, and then their BLAKE3 hash.
     fn write<'a>(&self, files: &Files, name: &str, ids: impl Iterator<Item = &'a MessageId>) {
         let mut content: Vec<u8> =
-            ids.filter_map(|id| Some([*id.as_bytes(), self.get(*id)?.0])).flatten().flatten().collect();
+            ids.filter_map(|id| Some([*id.as_bytes(), self.known.get(id)?.0])).flatten().flatten().collect();
         content.extend(blake3::hash(&content).as_bytes());
 
         let path = files.directory.join(name);

@@ -4,7 +4,7 @@ use serde_json::json;
 use testkit::client::jmap::{Jmap, strings};
 
 use super::{Calls, Server, text};
-use crate::fixtures::node::GRACE;
+use crate::fixtures::node::{ADA, GRACE};
 
 /// Grace, whose calls go to Ada's account.
 fn guest(server: &Server, ada: &Jmap) -> Jmap {
@@ -100,4 +100,20 @@ fn a_guest_moves_mail_between_accounts_and_has_a_seen_flag_of_their_own() {
         grace.download(&text(&copied["copied"][text(&copy["blobId"])])).unwrap(),
         b"Subject: a\r\n\r\nx\r\n"
     );
+}
+
+#[test]
+fn threads_that_only_a_guest_has_read_are_known_after_a_restart() {
+    let mut server = Server::start();
+    server.node.save(ADA, "INBOX", "Subject: a\n\nx\n");
+    server.imap().request(&format!("c SETACL INBOX {GRACE} lr"), "c OK");
+    let threads = guest(&server, &server.ada()).ok("Thread/get", json!({}));
+
+    server.node.stop();
+    server.node.start_again();
+    server.imap().request("c STORE 1 +FLAGS (\\Deleted)\r\nd EXPUNGE", "d OK");
+
+    let changes =
+        guest(&server, &server.ada()).ok("Thread/changes", json!({ "sinceState": threads["state"] }));
+    assert_eq!(changes["destroyed"], json!([threads["list"][0]["id"]]));
 }

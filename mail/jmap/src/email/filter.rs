@@ -5,20 +5,13 @@ use model::{Flag, MailboxId};
 use serde_json::Value;
 
 use super::flag_of;
+use super::thread_keyword::{Quantity, ThreadKeyword};
 use crate::limits::FILTER_SIZE_MAX;
 use crate::standard::filter::{Condition, Filter, operand, unsupported};
 use crate::standard::{mailbox_id, parse_date};
 use crate::{Error, Result};
 
 const TEXT_BYTES_MAX: usize = 4096;
-
-/// How many Emails of a thread have a keyword.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Quantity {
-    All,
-    Some,
-    None,
-}
 
 #[derive(Clone, Debug)]
 pub(crate) enum EmailCondition {
@@ -31,7 +24,7 @@ pub(crate) enum EmailCondition {
     MaxSize(u64),
     HasKeyword(Flag),
     NotKeyword(Flag),
-    InThread(Quantity, Flag),
+    InThread(ThreadKeyword),
     HasAttachment(bool),
     /// IMAP's search evaluates it.
     Content(Query),
@@ -57,9 +50,9 @@ impl Condition for EmailCondition {
             "maxSize" => Self::MaxSize(operand(name, value)?),
             "hasKeyword" => Self::HasKeyword(flag()?),
             "notKeyword" => Self::NotKeyword(flag()?),
-            "allInThreadHaveKeyword" => Self::InThread(Quantity::All, flag()?),
-            "someInThreadHaveKeyword" => Self::InThread(Quantity::Some, flag()?),
-            "noneInThreadHaveKeyword" => Self::InThread(Quantity::None, flag()?),
+            "allInThreadHaveKeyword" => Self::InThread(ThreadKeyword::new(Quantity::All, flag()?)),
+            "someInThreadHaveKeyword" => Self::InThread(ThreadKeyword::new(Quantity::Some, flag()?)),
+            "noneInThreadHaveKeyword" => Self::InThread(ThreadKeyword::new(Quantity::None, flag()?)),
             "hasAttachment" => Self::HasAttachment(operand(name, value)?),
             "text" => Self::all_words(&text()?, |word| {
                 let fields = ["from", "to", "cc", "bcc", "subject"].map(|field| in_field(field, &word));

@@ -11,6 +11,7 @@ mod search;
 mod set;
 mod snippet;
 mod sort;
+mod thread_keyword;
 
 use account::snapshot::change_log::{Row, Subject};
 use model::{Flag, Keyword, MessageId, SystemFlag};

@@ -3,9 +3,9 @@
 use account::reader::query::Query;
 use account::{Fields, MailboxView, MessageView};
 use foldhash::HashSet;
-use model::{Flag, MessageId, ModSeq};
+use model::{MessageId, ModSeq};
 
-use super::filter::{EmailCondition, Quantity};
+use super::filter::EmailCondition;
 use super::get::{has_attachment, unless_gone};
 use crate::index::{Email, Index};
 use crate::scope::Scope;
@@ -92,7 +92,7 @@ impl Search {
             EmailCondition::MaxSize(size) => email.size < *size,
             EmailCondition::HasKeyword(flag) => email.has(flag),
             EmailCondition::NotKeyword(flag) => !email.has(flag),
-            EmailCondition::InThread(quantity, flag) => quantity.have(index, email, flag),
+            EmailCondition::InThread(keyword) => keyword.holds(index, email.thread),
             EmailCondition::HasAttachment(has) => {
                 self.with_attachment.iter().any(|found| found.contains(&id)) == *has
             }
@@ -100,18 +100,6 @@ impl Search {
                 self.found.iter().any(|(known, found)| found.contains(&id) && known == query)
             }
         })
-    }
-}
-
-impl Quantity {
-    /// Whether this many Emails in the thread of `email` have the flag.
-    pub(super) fn have(self, index: &Index, email: &Email, flag: &Flag) -> bool {
-        let mut each = index.members(email.thread).map(|(_, member)| member.has(flag));
-        match self {
-            Self::All => each.all(|has| has),
-            Self::Some => each.any(|has| has),
-            Self::None => !each.any(|has| has),
-        }
     }
 }
 

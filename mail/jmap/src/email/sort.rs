@@ -8,8 +8,8 @@ use account::{Fields, MessageView};
 use message::header::fields_named;
 use model::{Flag, MailboxId, MessageId};
 
-use super::filter::Quantity;
 use super::get::unless_gone;
+use super::thread_keyword::{Quantity, ThreadKeyword};
 use super::{flag_of, header};
 use crate::index::{Email, Index};
 use crate::scope::Scope;
@@ -37,7 +37,7 @@ enum Key {
     Subject,
     SentAt,
     HasKeyword(Flag),
-    InThread(Quantity, Flag),
+    InThread(ThreadKeyword),
 }
 
 pub(super) struct Sort {
@@ -63,8 +63,8 @@ impl Sort {
                 "subject" => Key::Subject,
                 "sentAt" => Key::SentAt,
                 "hasKeyword" => Key::HasKeyword(flag()?),
-                "allInThreadHaveKeyword" => Key::InThread(Quantity::All, flag()?),
-                _ => Key::InThread(Quantity::Some, flag()?),
+                "allInThreadHaveKeyword" => Key::InThread(ThreadKeyword::new(Quantity::All, flag()?)),
+                _ => Key::InThread(ThreadKeyword::new(Quantity::Some, flag()?)),
             })
         };
         Ok(Self { keys: comparators.iter().map(key_of).collect::<Result<_>>()?, comparators })
@@ -153,7 +153,7 @@ impl Sort {
                 SortValue::Number(date.map_or(email.received(), |date| date.unix))
             }
             Key::HasKeyword(flag) => SortValue::Number(email.has(flag).into()),
-            Key::InThread(quantity, flag) => SortValue::Number(quantity.have(index, email, flag).into()),
+            Key::InThread(keyword) => SortValue::Number(keyword.holds(index, email.thread).into()),
         };
         self.keys.iter().zip(&self.comparators).map(value).collect()
     }

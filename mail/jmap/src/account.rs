@@ -68,6 +68,15 @@ pub struct Call {
     pub created: BTreeMap<String, String>,
 }
 
+/// One Email of an `Email/copy`, without its message.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct EmailCopy {
+    /// `mailboxIds`, `keywords` and `receivedAt`.
+    pub(crate) filing: Object,
+    /// See [`Call::created`].
+    pub(crate) created: BTreeMap<String, String>,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CallOutcome {
     pub response: Value,
@@ -193,6 +202,17 @@ impl Account {
 
         match self.dispatch(&call.name, call.arguments).await {
             Err(error) if self.has_changed() => Err(error.partly_done()),
+            outcome => outcome,
+        }
+    }
+
+    /// Stores a message from another account, and returns the new Email's properties.
+    pub async fn store_copy(&self, copy: EmailCopy, message: Vec<u8>) -> Result<Value> {
+        let _writing = self.cache.writing.lock().await;
+        *self.created.lock() = copy.created;
+
+        match self.file_message(&copy.filing, message).await {
+            Err(error) if error.ends_call() && self.has_changed() => Err(error.partly_done()),
             outcome => outcome,
         }
     }

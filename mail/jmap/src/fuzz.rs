@@ -11,7 +11,7 @@ use crate::request::{Accounts, Request};
 use crate::standard::filter::Filter;
 use crate::standard::query::Window;
 use crate::state::Since;
-use crate::{Call, CallOutcome, Options, Result};
+use crate::{Call, CallOutcome, EmailCopy, Options, Result};
 
 /// Parses the arguments of each call, and responds with them.
 struct Parsers;
@@ -44,6 +44,10 @@ impl Accounts for Parsers {
 
     async fn upload(&self, _account: &str, content: Vec<u8>) -> Result<String> {
         Ok(content.len().to_string())
+    }
+
+    async fn store_copy(&self, _account: &str, copy: EmailCopy, _message: Vec<u8>) -> Result<Value> {
+        Ok(copy.filing.into())
     }
 }
 

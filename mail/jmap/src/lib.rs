@@ -28,7 +28,7 @@ mod submission;
 mod thread;
 mod vacation;
 
-pub use crate::account::{Account, Cache, Call, CallOutcome, Visitor};
+pub use crate::account::{Account, Cache, Call, CallOutcome, EmailCopy, Visitor};
 pub use error::{Error, ErrorKind, Result};
 pub use host::{Envelope, Files, Host, Job, NotSent, Options, Work};
 pub use state::States;

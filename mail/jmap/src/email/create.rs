@@ -1,4 +1,4 @@
-//! Adding Emails: `Email/import`, and the `create` of `Email/set`.
+//! Adding Emails: `Email/import`, the receiving side of `Email/copy`, and the `create` of `Email/set`.
 
 use std::collections::BTreeMap;
 
@@ -70,6 +70,12 @@ impl Account {
 
         let wire = if message::wire::is_wire(&content) { content } else { message::wire::convert(&content) };
         filing.received = filing.received.or_else(|| last_received(&wire));
+        self.store(&scope, filing, wire).await
+    }
+
+    pub(crate) async fn file_message(&self, properties: &Object, wire: Vec<u8>) -> Result<Value> {
+        let scope = self.scope()?;
+        let filing = self.filing(&scope, properties)?;
         self.store(&scope, filing, wire).await
     }
 

@@ -9,7 +9,7 @@ use super::Run;
 use crate::standard::get::check_count;
 use crate::standard::set::check_settable;
 use crate::standard::{parse, required};
-use crate::{CallOutcome, Error, ErrorKind, Object, Result};
+use crate::{CallOutcome, EmailCopy, Error, ErrorKind, Object, Result};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -114,16 +114,11 @@ impl Run<'_> {
         let mut originals = Vec::new();
         for (creation_id, copy) in arguments.create {
             let original = copy.get("id").cloned();
-            match self.import_copy(from, to, copy).await {
-                Ok(mut response) if response["created"].is_null() => {
-                    copies.refused.insert(creation_id, response["notCreated"]["copy"].take());
-                }
-                imported => {
-                    originals.extend(original.filter(|_| imported.is_ok()));
-                    copies
-                        .add(creation_id, imported.map(|mut response| response["created"]["copy"].take()))?;
-                }
+            let created = self.copy_email(from, to, copy).await;
+            if created.is_ok() {
+                originals.extend(original);
             }
+            copies.add(creation_id, created)?;
         }
 
         let mut response = copies.into_response(from, ["created", "notCreated"]);
@@ -134,8 +129,8 @@ impl Run<'_> {
         Ok(CallOutcome { response, follow_up: arguments.on_success_destroy_original.then_some(destroy) })
     }
 
-    /// Returns the response of `Email/import`, in which the creation id is `copy`.
-    async fn import_copy(&self, from: &str, to: &str, mut copy: Object) -> Result<Value> {
+    /// Returns the new Email's properties.
+    async fn copy_email(&self, from: &str, to: &str, mut copy: Object) -> Result<Value> {
         check_settable(&copy, &["id", "mailboxIds", "keywords", "receivedAt"])?;
         let id: String = required(&copy, "id")?;
         let get = json!({ "ids": [id], "properties": ["blobId", "keywords", "receivedAt"] });
@@ -143,14 +138,12 @@ impl Run<'_> {
         let original = &found["list"][0];
 
         let blob = original["blobId"].as_str().ok_or_else(Error::not_found)?;
-        copy.insert("blobId".to_owned(), self.copy_blob(from, to, blob).await?.into());
+        let message = self.accounts.download(from, blob).await?.ok_or_else(Error::not_found)?;
+
         copy.remove("id");
         for name in ["keywords", "receivedAt"] {
             copy.entry(name).or_insert_with(|| original[name].clone());
         }
-        Ok(self
-            .call_owner(to, "Email/import", arguments_of(json!({ "emails": { "copy": copy } })))
-            .await?
-            .response)
+        self.accounts.store_copy(to, EmailCopy { filing: copy, created: self.created.clone() }, message).await
     }
 }

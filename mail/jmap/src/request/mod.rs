@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::limits::RESPONSE_BYTES_MAX;
 use crate::standard::weight;
-use crate::{Call, CallOutcome, Error, ErrorKind, Object, Result, session};
+use crate::{Call, CallOutcome, EmailCopy, Error, ErrorKind, Object, Result, session};
 pub use parse::{Problem, Request};
 
 /// The accounts that one user can reach, by id. An account that does not exist or is not shared is `accountNotFound`.
@@ -23,6 +23,9 @@ pub trait Accounts: Send + Sync {
 
     /// Returns the blob's id.
     async fn upload(&self, account: &str, content: Vec<u8>) -> Result<String>;
+
+    /// See [`crate::Account::store_copy`].
+    async fn store_copy(&self, account: &str, copy: EmailCopy, message: Vec<u8>) -> Result<Value>;
 }
 
 /// The response to one call.

@@ -8,8 +8,9 @@ use auth::UserRecord;
 use futures::StreamExt as _;
 use jmap::limits::SHARED_ACCOUNTS_MAX;
 use jmap::session::Listed;
-use jmap::{Call, CallOutcome, ErrorKind, Visitor};
+use jmap::{Call, CallOutcome, EmailCopy, ErrorKind, Visitor};
 use model::user::account_id;
+use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use super::login::Caller;
@@ -149,5 +150,12 @@ impl jmap::request::Accounts for UserAccounts {
             return Err(wrong_outcome());
         };
         Ok(blob)
+    }
+
+    async fn store_copy(&self, account: &str, copy: EmailCopy, message: Vec<u8>) -> jmap::Result<Value> {
+        let Outcome::Called(outcome) = self.perform(account, Action::StoreCopy(copy), message).await? else {
+            return Err(wrong_outcome());
+        };
+        Ok(outcome.response)
     }
 }

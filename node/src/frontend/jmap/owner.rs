@@ -14,7 +14,7 @@ use auth::UserRecord;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use jmap::{Call, CallOutcome, ErrorKind, States, Visitor};
+use jmap::{Call, CallOutcome, EmailCopy, ErrorKind, States, Visitor};
 use model::user::account_id;
 use rpc::relay::{Login, Pipe, RelayOpen};
 use serde::de::DeserializeOwned;
@@ -32,7 +32,7 @@ pub(super) struct Operation {
     /// `None` for the account's own user.
     pub(super) visitor: Option<Visitor>,
     pub(super) action: Action,
-    /// Of an upload.
+    /// Of an upload or a copy.
     #[serde(skip)]
     pub(super) content: Bytes,
 }
@@ -42,6 +42,7 @@ pub(super) enum Action {
     Call(Call),
     Download(String),
     Upload,
+    StoreCopy(EmailCopy),
     /// Asks whether a visitor may use the account.
     Describe,
     Watch,
@@ -71,7 +72,11 @@ pub(super) fn moved() -> jmap::Error {
 
 impl Action {
     fn writes(&self) -> bool {
-        matches!(self, Self::Call(call) if call.writes())
+        match self {
+            Self::Call(call) => call.writes(),
+            Self::StoreCopy(_) => true,
+            Self::Download(_) | Self::Upload | Self::Describe | Self::Watch => false,
+        }
     }
 }
 
@@ -140,6 +145,9 @@ impl JmapService {
             Action::Call(call) => Outcome::Called(account.call(call).await?),
             Action::Download(blob) => account.download(&blob).await?.map_or(Outcome::NoBlob, Outcome::Blob),
             Action::Upload => Outcome::Uploaded(account.upload(content.into()).await?),
+            Action::StoreCopy(copy) => {
+                Outcome::Called(account.store_copy(copy, content.into()).await?.into())
+            }
             Action::Describe => Outcome::Described { is_read_only: account.is_read_only()? },
             Action::Watch => Outcome::Watching(Some(Arc::clone(&host).states_of(account))),
         };

@@ -117,3 +117,26 @@ fn threads_that_only_a_guest_has_read_are_known_after_a_restart() {
         guest(&server, &server.ada()).ok("Thread/changes", json!({ "sinceState": threads["state"] }));
     assert_eq!(changes["destroyed"], json!([threads["list"][0]["id"]]));
 }
+
+#[test]
+fn copying_mail_keeps_the_users_uploads_and_the_original_of_a_refused_copy() {
+    let server = Server::start_adding("[limits]\nmessage_size = \"64K\"\n");
+    let mut ada = server.ada();
+    let message = format!("Subject: large\n\n{}", "a line of some text\n".repeat(2800));
+    let ids: Vec<String> = (1..=12).map(|day| ada.import(&message, day)).collect();
+    server.imap().request(&format!("c SETACL INBOX {GRACE} lrte"), "c OK");
+    let mut grace = server.grace();
+    let attachment = grace.upload(b"for a draft").unwrap();
+
+    let mut create: serde_json::Value =
+        ids.iter().map(|id| (id, json!({ "id": id, "mailboxIds": { "#new": true } }))).collect();
+    create[&ids[0]]["mailboxIds"] = json!({});
+    let copy = json!({ "fromAccountId": ada.account, "create": create, "onSuccessDestroyOriginal": true });
+    let mailbox = json!({ "create": { "new": { "name": "New" } } });
+    let responses = grace.request(&[("Mailbox/set", mailbox), ("Email/copy", copy)]).unwrap();
+
+    assert_eq!(responses[1][1]["notCreated"][&ids[0]]["type"], "invalidProperties");
+    assert_eq!(ada.query(json!({})), ids[..1]);
+    assert_eq!(grace.mailbox("New")["totalEmails"], 11);
+    assert_eq!(grace.download(&attachment).unwrap(), b"for a draft");
+}

@@ -1,6 +1,6 @@
 //! Runs one operation of one user in an account that this node owns.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -19,7 +19,9 @@ use serde_json::Value;
 use crate::index::{Index, ThreadTable};
 use crate::scope::Scope;
 use crate::standard::parse;
-use crate::{Error, ErrorKind, Host, Object, Options, Result, States, Work};
+use crate::{
+    Error, ErrorKind, Host, Object, Options, Result, States, SubscriptionChange, Subscriptions, Work,
+};
 
 /// The store is searched for the deliveries of other programs at most this often.
 const SCAN_INTERVAL_US: u64 = 5_000_000;
@@ -57,6 +59,8 @@ impl Cache {
 pub struct Visitor {
     pub user: String,
     pub groups: Vec<String>,
+    /// Empty unless the operation reports on Mailboxes.
+    pub subscriptions: Subscriptions,
 }
 
 /// A method call without result references.
@@ -82,6 +86,8 @@ pub struct CallOutcome {
     pub response: Value,
     /// The arguments of an `Email/set` that the call implies.
     pub follow_up: Option<Object>,
+    /// What has yet to be stored in the visitor's own account.
+    pub subscriptions: Vec<SubscriptionChange>,
 }
 
 impl Call {
@@ -89,11 +95,15 @@ impl Call {
     pub fn writes(&self) -> bool {
         self.name.ends_with("/set") || self.name.ends_with("/import")
     }
+
+    pub fn is_of_mailboxes(&self) -> bool {
+        self.name.starts_with("Mailbox/")
+    }
 }
 
 impl From<Value> for CallOutcome {
     fn from(response: Value) -> Self {
-        Self { response, follow_up: None }
+        Self { response, follow_up: None, subscriptions: Vec::new() }
     }
 }
 
@@ -103,6 +113,8 @@ pub struct Account {
     /// The name of the account's own user.
     pub(crate) owner: String,
     visitor: Option<Visitor>,
+    /// The visitor's, with the changes of this operation.
+    pub(crate) guest_subscriptions: Mutex<Subscriptions>,
     pub(crate) cache: Arc<Cache>,
     created: Mutex<BTreeMap<String, String>>,
     has_changed: AtomicBool,
@@ -117,11 +129,13 @@ impl Account {
         owner: String,
         visitor: Option<Visitor>,
     ) -> Result<Self> {
+        let subscriptions = visitor.as_ref().map(|visitor| visitor.subscriptions.clone()).unwrap_or_default();
         let account = Self {
             host,
             options,
             owner,
             visitor,
+            guest_subscriptions: Mutex::new(subscriptions),
             cache,
             created: Mutex::default(),
             has_changed: false.into(),
@@ -163,13 +177,15 @@ impl Account {
     }
 
     fn guest(&self) -> Result<Option<Guest>> {
-        let Some(Visitor { user, groups }) = self.visitor.clone() else { return Ok(None) };
+        let Some(Visitor { user, groups, .. }) = &self.visitor else { return Ok(None) };
         let sharing = &self.options.sharing;
         let public = sharing.namespace_of(&self.owner).map(|namespace| namespace.prefix.clone());
         let root: MailboxName = public.or_else(|| sharing.root_of(&self.owner)).ok_or_else(no_account)?;
 
-        let who = AclPrincipal { user, groups };
-        Ok(Some(Guest::new(sharing, who, Purpose::Client, &self.owner, root, BTreeSet::new())))
+        let who = AclPrincipal { user: user.clone(), groups: groups.clone() };
+        let is_here = |name: &&MailboxName| **name == root || name.is_below(&root);
+        let subscribed = self.guest_subscriptions.lock().iter().filter(is_here).cloned().collect();
+        Ok(Some(Guest::new(sharing, who, Purpose::Client, &self.owner, root, subscribed)))
     }
 
     /// The user on whose behalf the operation runs.
@@ -248,7 +264,13 @@ impl Account {
             "VacationResponse/set" => self.set_vacation(parse(arguments)?).await,
             _ => self.read_submissions(name, arguments),
         };
-        response.map(CallOutcome::from)
+
+        let mut outcome = CallOutcome::from(response?);
+        if let Some(visitor) = &self.visitor {
+            outcome.subscriptions =
+                SubscriptionChange::between(&visitor.subscriptions, &self.guest_subscriptions.lock());
+        }
+        Ok(outcome)
     }
 
     /// Runs a job that may block on the mail volume.

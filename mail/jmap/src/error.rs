@@ -83,7 +83,7 @@ impl Error {
     }
 
     /// For an error that follows a change.
-    pub(crate) fn partly_done(self) -> Self {
+    pub fn partly_done(self) -> Self {
         ErrorKind::ServerPartialFail.because(self.description)
     }
 

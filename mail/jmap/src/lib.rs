@@ -31,6 +31,7 @@ mod vacation;
 pub use crate::account::{Account, Cache, Call, CallOutcome, EmailCopy, Visitor};
 pub use error::{Error, ErrorKind, Result};
 pub use host::{Envelope, Files, Host, Job, NotSent, Options, Work};
+pub use mailbox::subscriptions::{SubscriptionChange, Subscriptions};
 pub use state::States;
 pub use vacation::vacation_script;
 

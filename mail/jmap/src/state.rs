@@ -112,26 +112,41 @@ pub(crate) fn digest_of(objects: &impl serde::Serialize) -> String {
 
 impl Scope {
     pub(crate) fn state(&self) -> String {
-        self.state_at(self.log.rows().rfind(|row| self.shows(row)))
+        self.state_at(self.last_row(), self.context())
     }
 
-    fn state_at(&self, row: Option<&Row>) -> String {
+    fn last_row(&self) -> Option<&Row> {
+        self.log.rows().rfind(|row| self.shows(row))
+    }
+
+    fn state_at(&self, row: Option<&Row>, context: String) -> String {
         let modseq = row.map_or(self.log.begins(), |row| row.modseq);
         let progress = self.log.progress_at(modseq);
-        Since { modseq, skip: 0, knowledge: Knowledge::Exact, context: self.context(), progress }.to_string()
+        Since { modseq, skip: 0, knowledge: Knowledge::Exact, context, progress }.to_string()
     }
 
     /// What makes all earlier states void: other rights, or an account that has begun anew.
-    fn context(&self) -> String {
+    fn mail_context(&self) -> String {
         format!("{}{:x}", self.rights_digest(), self.generation)
+    }
+
+    /// A guest's subscriptions are not in this account's log. Only Mailbox calls have them, so a change voids only their states.
+    fn context(&self) -> String {
+        let mut context = self.mail_context();
+        if let Some(guest) = &self.guest
+            && !guest.seen.subscriptions.is_empty()
+        {
+            context.push_str(&digest_of(&*guest.seen.subscriptions));
+        }
+        context
     }
 
     /// What push reports (RFC 8620 §7.1, RFC 8621 §1.5).
     pub(crate) fn states(&self, owner: &str) -> States {
-        let state = self.state();
-        let mut states: States =
-            ["Mailbox", "Thread", "Email"].map(|name| (name.to_owned(), state.clone())).into();
-        states.insert("EmailDelivery".to_owned(), self.state_at(self.last_arrival()));
+        let state = self.state_at(self.last_row(), self.mail_context());
+        let mut states: States = ["Thread", "Email"].map(|name| (name.to_owned(), state.clone())).into();
+        states.insert("Mailbox".to_owned(), self.state());
+        states.insert("EmailDelivery".to_owned(), self.state_at(self.last_arrival(), self.mail_context()));
         if self.guest.is_none() {
             states.insert("Identity".to_owned(), identity::state(&self.whole, owner));
             states.insert("VacationResponse".to_owned(), vacation::state(&self.whole));
@@ -157,7 +172,7 @@ impl Scope {
     fn all_rows_after(&self, since: &Since) -> Result<Vec<Row>> {
         if since.context != self.context() {
             return Err(cannot_calculate(
-                "the account was replaced, or the rights to its mailboxes have changed",
+                "the account was replaced, or the rights or subscriptions to its mailboxes have changed",
             ));
         }
         let is_known = self.log.last_at(since.modseq) == Some(since.modseq);

@@ -113,6 +113,7 @@ impl Account {
         let follows = !update.is_empty() || !destroy.is_empty();
         Ok(CallOutcome {
             response: outcome.into_response(STATE.to_owned(), STATE.to_owned()),
+            subscriptions: Vec::new(),
             follow_up: follows.then(|| {
                 Object::from_iter([
                     ("update".to_owned(), update.into()),

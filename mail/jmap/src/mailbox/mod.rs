@@ -2,6 +2,7 @@
 
 mod query;
 mod set;
+pub(crate) mod subscriptions;
 
 use account::snapshot::change_log::{Row, Subject, TreeNode};
 use model::MailboxId;
@@ -55,9 +56,12 @@ fn role_of(scope: &Scope, node: &TreeNode) -> Option<String> {
     Some(role.as_str().trim_start_matches('\\').to_ascii_lowercase())
 }
 
-/// Clients hide other mailboxes. A guest's subscriptions are in another account.
+/// Clients hide other mailboxes, so the user's own INBOX always counts.
 fn is_subscribed(scope: &Scope, node: &TreeNode) -> bool {
-    node.is_subscribed || node.name.is_inbox() || scope.guest.is_some()
+    if scope.guest.is_none() {
+        return node.is_subscribed || node.name.is_inbox();
+    }
+    scope.request_name(&node.name).is_ok_and(|name| scope.readable().is_subscribed(&name))
 }
 
 fn describe(scope: &Scope, index: &Index, id: MailboxId) -> Option<Value> {

@@ -75,8 +75,7 @@ impl Account {
         check_settable(new, &SETTABLE)?;
         let scope = self.scope()?;
         let wanted = self.wanted(&scope, new, None)?;
-        if scope.guest.is_some() && (wanted.role.is_some() || wanted.sort_order != 0 || !wanted.is_subscribed)
-        {
+        if scope.guest.is_some() && (wanted.role.is_some() || wanted.sort_order != 0) {
             return Err(only_for_owner());
         }
 
@@ -86,8 +85,8 @@ impl Account {
         };
 
         let mut changes = Vec::new();
-        if wanted.is_subscribed && scope.guest.is_none() {
-            changes.push(Change::Subscribe { name: wanted.name, on: true });
+        if wanted.is_subscribed {
+            changes.push(Change::Subscribe { name: scope.request_name(&wanted.name)?, on: true });
         }
         changes.extend((wanted.sort_order != 0).then(|| sort_order_change(mailbox, wanted.sort_order)));
         self.complete(&scope, changes).await?;
@@ -115,16 +114,19 @@ impl Account {
         if wanted.sort_order != node.sort_order {
             settings.push(sort_order_change(id, wanted.sort_order));
         }
-        if wanted.is_subscribed != is_subscribed(&scope, node) {
-            settings.push(Change::Subscribe { name: wanted.name.clone(), on: wanted.is_subscribed });
-        }
         if scope.guest.is_some() && !settings.is_empty() {
             return Err(only_for_owner());
+        }
+        if wanted.is_subscribed != is_subscribed(&scope, node) {
+            settings.push(Change::Subscribe {
+                name: scope.request_name(&wanted.name)?,
+                on: wanted.is_subscribed,
+            });
         }
 
         let mut changes = rename(&scope, &node.name, &wanted.name)?.into_iter().chain(settings);
         if let Some(first) = changes.next() {
-            self.change(&scope, first).await?;
+            self.change_mailbox(&scope, first).await?;
         }
         self.complete(&scope, changes.collect()).await
     }
@@ -150,20 +152,33 @@ impl Account {
             return Err(ErrorKind::MailboxHasEmail.because("the mailbox has Emails"));
         }
 
-        self.change(&scope, Change::Delete { name: scope.request_name(&node.name)? }).await?;
+        let name = scope.request_name(&node.name)?;
+        self.change(&scope, Change::Delete { name: name.clone() }).await?;
+
         let mut changes = Vec::new();
-        if scope.guest.is_none() {
-            changes
-                .extend(node.is_subscribed.then(|| Change::Subscribe { name: node.name.clone(), on: false }));
-            changes.extend((node.sort_order != 0).then(|| sort_order_change(id, 0)));
+        if is_subscribed(&scope, node) {
+            changes.push(Change::Subscribe { name, on: false });
+        }
+        if scope.guest.is_none() && node.sort_order != 0 {
+            changes.push(sort_order_change(id, 0));
         }
         self.complete(&scope, changes).await
+    }
+
+    async fn change_mailbox(&self, scope: &Scope, change: Change) -> Result<()> {
+        if scope.guest.is_some()
+            && let Change::Subscribe { name, on } = change
+        {
+            self.set_guest_subscription(name, on);
+            return Ok(());
+        }
+        self.change(scope, change).await.map(drop)
     }
 
     /// Makes the changes that follow an object's first one.
     async fn complete(&self, scope: &Scope, changes: Vec<Change>) -> Result<()> {
         for change in changes {
-            self.change(scope, change).await.map_err(Error::partly_done)?;
+            self.change_mailbox(scope, change).await.map_err(Error::partly_done)?;
         }
         Ok(())
     }
@@ -175,7 +190,7 @@ impl Account {
             return Err(Error::invalid_property("sortOrder", "the number is too large"));
         }
         let is_subscribed = property(new, "isSubscribed")?.unwrap_or(true);
-        if name.is_inbox() && !is_subscribed {
+        if name.is_inbox() && !is_subscribed && scope.guest.is_none() {
             return Err(Error::invalid_property("isSubscribed", "INBOX is always subscribed"));
         }
 
@@ -255,12 +270,13 @@ fn rename(scope: &Scope, from: &MailboxName, to: &MailboxName) -> Result<Vec<Cha
     }
 
     let mut changes = vec![Change::Rename { from: scope.request_name(from)?, to: scope.request_name(to)? }];
-    let moves = |node: &&TreeNode| node.is_subscribed && (node.name == *from || node.name.is_below(from));
-    for node in scope.log.tree.values().filter(moves).filter(|_| scope.guest.is_none()) {
+    let moves =
+        |node: &&TreeNode| is_subscribed(scope, node) && (node.name == *from || node.name.is_below(from));
+    for node in scope.nodes().map(|(_, node)| node).filter(moves) {
         let name = MailboxName::new(&format!("{to}{}", &node.name.as_str()[from.as_str().len()..]));
         let name = name.map_err(|error| Error::invalid_property("name", error))?;
-        changes.push(Change::Subscribe { name: node.name.clone(), on: false });
-        changes.push(Change::Subscribe { name, on: true });
+        changes.push(Change::Subscribe { name: scope.request_name(&node.name)?, on: false });
+        changes.push(Change::Subscribe { name: scope.request_name(&name)?, on: true });
     }
     Ok(changes)
 }
@@ -270,5 +286,5 @@ fn sort_order_change(mailbox: MailboxId, order: u32) -> Change {
 }
 
 fn only_for_owner() -> Error {
-    ErrorKind::Forbidden.because("only the account's user can set role, sortOrder and isSubscribed")
+    ErrorKind::Forbidden.because("only the account's user can set role and sortOrder")
 }

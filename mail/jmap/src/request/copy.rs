@@ -126,7 +126,10 @@ impl Run<'_> {
         response["newState"] = self.state_of(to, None).await.map_err(Error::partly_done)?;
         let destroy =
             arguments_of(json!({ "destroy": originals, "ifInState": arguments.destroy_from_if_in_state }));
-        Ok(CallOutcome { response, follow_up: arguments.on_success_destroy_original.then_some(destroy) })
+        Ok(CallOutcome {
+            follow_up: arguments.on_success_destroy_original.then_some(destroy),
+            ..response.into()
+        })
     }
 
     /// Returns the new Email's properties.

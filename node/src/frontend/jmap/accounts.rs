@@ -8,7 +8,7 @@ use auth::UserRecord;
 use futures::StreamExt as _;
 use jmap::limits::SHARED_ACCOUNTS_MAX;
 use jmap::session::Listed;
-use jmap::{Call, CallOutcome, EmailCopy, ErrorKind, Visitor};
+use jmap::{Call, CallOutcome, EmailCopy, ErrorKind, Subscriptions, Visitor};
 use model::user::account_id;
 use serde_json::Value;
 use tokio::sync::OnceCell;
@@ -26,12 +26,6 @@ pub(super) struct UserAccounts {
     own_id: String,
     /// The accounts of [`Self::sharers`], by id.
     others: OnceCell<BTreeMap<String, Arc<UserRecord>>>,
-}
-
-/// An account, and who the caller is in it.
-pub(super) struct Target {
-    pub(super) record: Arc<UserRecord>,
-    pub(super) visitor: Option<Visitor>,
 }
 
 fn id_of(record: &UserRecord) -> String {
@@ -90,21 +84,40 @@ impl UserAccounts {
         self.others().await.map(|others| others.keys().cloned().collect()).unwrap_or_default()
     }
 
-    pub(super) async fn target(&self, account: &str) -> jmap::Result<Target> {
+    async fn sharer(&self, account: &str) -> jmap::Result<&Arc<UserRecord>> {
+        let record = self.others().await?.get(account);
+        record.ok_or_else(|| ErrorKind::AccountNotFound.because("there is no such account"))
+    }
+
+    /// Acts in the user's own account, or as a guest with these subscriptions in another.
+    pub(super) async fn perform_with(
+        &self,
+        subscriptions: Subscriptions,
+        account: &str,
+        action: Action,
+        content: Vec<u8>,
+    ) -> jmap::Result<Outcome> {
         let own = &self.caller.record;
-        if account == self.own_id {
-            return Ok(Target { record: Arc::clone(own), visitor: None });
+        let mut record = own;
+        let mut operation = Operation { visitor: None, action, content: content.into() };
+        if account != self.own_id {
+            record = self.sharer(account).await?;
+            operation.visitor =
+                Some(Visitor { user: own.user.to_string(), groups: groups_of(own), subscriptions });
         }
 
-        let record = self.others().await?.get(account).cloned();
-        let record = record.ok_or_else(|| ErrorKind::AccountNotFound.because("there is no such account"))?;
-        Ok(Target { record, visitor: Some(Visitor { user: own.user.to_string(), groups: groups_of(own) }) })
+        self.caller.connection.service.at_owner(record, self.caller.facts.remote, operation).await
     }
 
     async fn perform(&self, account: &str, action: Action, content: Vec<u8>) -> jmap::Result<Outcome> {
-        let Target { record, visitor } = self.target(account).await?;
-        let operation = Operation { visitor, action, content: content.into() };
-        self.caller.connection.service.at_owner(&record, self.caller.facts.remote, operation).await
+        self.perform_with(Subscriptions::new(), account, action, content).await
+    }
+
+    /// The user's subscriptions to the mailboxes of other accounts.
+    pub(super) async fn subscriptions(&self) -> jmap::Result<Subscriptions> {
+        let outcome = self.perform(&self.own_id, Action::ReadSubscriptions, Vec::new()).await?;
+        let Outcome::Subscriptions(subscriptions) = outcome else { return Err(wrong_outcome()) };
+        Ok(subscriptions)
     }
 
     pub(super) fn own(&self) -> Listed {
@@ -114,7 +127,7 @@ impl UserAccounts {
     /// Leaves out an account that cannot be opened now, so that it does not keep the user from their own mail.
     pub(super) async fn shared(&self) -> Vec<Listed> {
         let describe = async |id: String| {
-            let name = self.target(&id).await.ok()?.record.user.to_string();
+            let name = self.sharer(&id).await.ok()?.user.to_string();
             let Ok(Outcome::Described { is_read_only }) =
                 self.perform(&id, Action::Describe, Vec::new()).await
             else {
@@ -134,9 +147,18 @@ fn wrong_outcome() -> jmap::Error {
 #[async_trait]
 impl jmap::request::Accounts for UserAccounts {
     async fn call(&self, account: &str, call: Call) -> jmap::Result<CallOutcome> {
-        let Outcome::Called(outcome) = self.perform(account, Action::Call(call), Vec::new()).await? else {
-            return Err(wrong_outcome());
-        };
+        let mut subscriptions = Subscriptions::new();
+        if account != self.own_id && call.is_of_mailboxes() {
+            subscriptions = self.subscriptions().await?;
+        }
+
+        let outcome = self.perform_with(subscriptions, account, Action::Call(call), Vec::new()).await?;
+        let Outcome::Called(mut outcome) = outcome else { return Err(wrong_outcome()) };
+
+        if !outcome.subscriptions.is_empty() {
+            let change = Action::ChangeSubscriptions(std::mem::take(&mut outcome.subscriptions));
+            self.perform(&self.own_id, change, Vec::new()).await.map_err(jmap::Error::partly_done)?;
+        }
         Ok(outcome)
     }
 

@@ -1,7 +1,7 @@
 //! The event source (RFC 8620 §7.3).
 //!
 //! An event's id is a hash of all states, so `Last-Event-ID` works at any node. The stream ends when one of its accounts
-//! moves, and the client reconnects.
+//! moves or the user's subscriptions to shared mailboxes change, and the client reconnects.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -14,15 +14,15 @@ use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream, SelectAll};
-use jmap::States;
+use jmap::{States, Subscriptions};
 use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
-use super::accounts::{OPENED_AT_ONCE, Target, UserAccounts};
+use super::accounts::{OPENED_AT_ONCE, UserAccounts};
 use super::login::Caller;
-use super::owner::{Action, Operation, Outcome, unavailable};
+use super::owner::{Action, Outcome, unavailable};
 use super::problem::Refusal;
 use crate::frontend::connection::stopped;
 
@@ -82,9 +82,13 @@ pub(super) async fn source(
     };
 
     let accounts = UserAccounts::new(caller);
-    source.add(accounts.watch(accounts.own().id).await?);
-    let others =
-        stream::iter(accounts.other_ids().await).map(|id| accounts.watch(id)).buffered(OPENED_AT_ONCE);
+    source.add(accounts.watch(accounts.own().id, Subscriptions::new()).await?);
+
+    // They are read after the first watch has begun, so that it notices any later change.
+    let subscriptions = accounts.subscriptions().await?;
+    let others = stream::iter(accounts.other_ids().await)
+        .map(|id| accounts.watch(id, subscriptions.clone()))
+        .buffered(OPENED_AT_ONCE);
     for watched in others.collect::<Vec<_>>().await.into_iter().flatten() {
         source.add(watched);
     }
@@ -107,12 +111,8 @@ struct Watched {
 }
 
 impl UserAccounts {
-    async fn watch(&self, id: String) -> jmap::Result<Watched> {
-        let Target { record, visitor } = self.target(&id).await?;
-        let operation = Operation { visitor, action: Action::Watch, content: bytes::Bytes::new() };
-        let outcome =
-            self.caller.connection.service.at_owner(&record, self.caller.facts.remote, operation).await?;
-
+    async fn watch(&self, id: String, subscriptions: Subscriptions) -> jmap::Result<Watched> {
+        let outcome = self.perform_with(subscriptions, &id, Action::Watch, Vec::new()).await?;
         let Outcome::Watching(Some(mut later)) = outcome else {
             return Err(unavailable("the owner sends no states"));
         };

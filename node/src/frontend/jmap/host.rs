@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use auth::UserRecord;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use jmap::{Envelope, Files, Job, NotSent, States, Visitor, Work};
+use jmap::{Envelope, Files, Job, NotSent, States, Subscriptions, Visitor, Work};
 use locking::LeaseState;
 use model::MailboxName;
 use session::{RecipientRefused, SpoolFailed};
@@ -76,7 +76,10 @@ impl OpenAccount {
     }
 
     /// The account's states now and after each commit, for as long as this node owns it.
-    pub(super) fn states_of(self: Arc<Self>, account: jmap::Account) -> BoxStream<'static, States> {
+    pub(super) fn states_of(
+        self: Arc<Self>,
+        account: jmap::Account,
+    ) -> jmap::Result<BoxStream<'static, States>> {
         let router = &self.service.services.router;
         let mut snapshots = self.account.watch();
         snapshots.mark_changed();
@@ -85,11 +88,12 @@ impl OpenAccount {
             snapshots,
             owners: router.version(),
             lease: router.lease_changes(),
+            subscriptions: if self.guest.is_none() { Some(account.shared_subscriptions()?) } else { None },
             account,
             host: self,
         };
-        futures::stream::unfold(watcher, async |mut watcher: Watcher| Some((watcher.next().await?, watcher)))
-            .boxed()
+        let next = async |mut watcher: Watcher| Some((watcher.next().await?, watcher));
+        Ok(futures::stream::unfold(watcher, next).boxed())
     }
 }
 
@@ -99,6 +103,8 @@ struct Watcher {
     snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
     owners: watch::Receiver<u64>,
     lease: Option<watch::Receiver<LeaseState>>,
+    /// The user's watches of other accounts began with these, so a change ends the stream. `None` for a guest.
+    subscriptions: Option<Subscriptions>,
 }
 
 impl Watcher {
@@ -108,7 +114,14 @@ impl Watcher {
             Ok(()) = self.owners.changed() => {}
             () = lease_changed(self.lease.as_mut()) => {}
         }
-        self.account.states().ok().filter(|_| self.host.may_serve())
+
+        if let Some(known) = &self.subscriptions
+            && *known != self.account.shared_subscriptions().ok()?
+        {
+            return None;
+        }
+        let states = self.account.states().ok()?;
+        self.host.may_serve().then_some(states)
     }
 }
 

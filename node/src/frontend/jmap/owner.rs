@@ -14,7 +14,7 @@ use auth::UserRecord;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use jmap::{Call, CallOutcome, EmailCopy, ErrorKind, States, Visitor};
+use jmap::{Call, CallOutcome, EmailCopy, ErrorKind, States, SubscriptionChange, Subscriptions, Visitor};
 use model::user::account_id;
 use rpc::relay::{Login, Pipe, RelayOpen};
 use serde::de::DeserializeOwned;
@@ -46,6 +46,9 @@ pub(super) enum Action {
     /// Asks whether a visitor may use the account.
     Describe,
     Watch,
+    ReadSubscriptions,
+    /// Repeating it does no harm.
+    ChangeSubscriptions(Vec<SubscriptionChange>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -54,6 +57,8 @@ pub(super) enum Outcome {
     Blob(#[serde(skip)] Vec<u8>),
     NoBlob,
     Uploaded(String),
+    Subscriptions(Subscriptions),
+    Done,
     Described {
         is_read_only: bool,
     },
@@ -75,7 +80,12 @@ impl Action {
         match self {
             Self::Call(call) => call.writes(),
             Self::StoreCopy(_) => true,
-            Self::Download(_) | Self::Upload | Self::Describe | Self::Watch => false,
+            Self::Download(_)
+            | Self::Upload
+            | Self::Describe
+            | Self::Watch
+            | Self::ReadSubscriptions
+            | Self::ChangeSubscriptions(_) => false,
         }
     }
 }
@@ -149,7 +159,12 @@ impl JmapService {
                 Outcome::Called(account.store_copy(copy, content.into()).await?.into())
             }
             Action::Describe => Outcome::Described { is_read_only: account.is_read_only()? },
-            Action::Watch => Outcome::Watching(Some(Arc::clone(&host).states_of(account))),
+            Action::Watch => Outcome::Watching(Some(Arc::clone(&host).states_of(account)?)),
+            Action::ReadSubscriptions => Outcome::Subscriptions(account.shared_subscriptions()?),
+            Action::ChangeSubscriptions(changes) => {
+                account.change_subscriptions(changes).await?;
+                Outcome::Done
+            }
         };
         if writes || host.may_serve() { Ok(outcome) } else { Err(moved()) }
     }
@@ -203,9 +218,12 @@ async fn forward(mut pipe: Pipe, operation: &Operation) -> jmap::Result<Outcome>
             let next = async |mut pipe: Pipe| Some((receive::<States>(&mut pipe).await.ok()?.0, pipe));
             Outcome::Watching(Some(futures::stream::unfold(pipe, next).boxed()))
         }
-        other @ (Outcome::Called(_) | Outcome::NoBlob | Outcome::Uploaded(_) | Outcome::Described { .. }) => {
-            other
-        }
+        other @ (Outcome::Called(_)
+        | Outcome::NoBlob
+        | Outcome::Uploaded(_)
+        | Outcome::Subscriptions(_)
+        | Outcome::Done
+        | Outcome::Described { .. }) => other,
     })
 }
 

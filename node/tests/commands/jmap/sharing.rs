@@ -140,3 +140,63 @@ fn copying_mail_keeps_the_users_uploads_and_the_original_of_a_refused_copy() {
     assert_eq!(grace.mailbox("New")["totalEmails"], 11);
     assert_eq!(grace.download(&attachment).unwrap(), b"for a draft");
 }
+
+#[test]
+fn a_guest_has_the_same_subscriptions_in_both_protocols_and_not_those_of_the_owner() {
+    let server = Server::start();
+    let mut ada = server.ada();
+    let team = ada.create_mailbox("Team");
+    server.imap().request(&format!("c SETACL Team {GRACE} lrkx"), "c OK");
+    let mut imap = server.node.connect("imap");
+    imap.request(&format!("a LOGIN {GRACE} hopper"), "a OK");
+    let mut subscribed = || imap.request("b LSUB \"\" *", "b OK");
+    let mut grace = guest(&server, &ada);
+    assert!(subscribed().contains("/Team"));
+    assert_eq!(grace.mailbox("Team")["isSubscribed"], true);
+
+    assert_eq!(grace.update("Mailbox", &team, json!({ "isSubscribed": false })), "");
+    assert!(!subscribed().contains("/Team"));
+    assert_eq!(grace.ok("Mailbox/query", json!({ "filter": { "isSubscribed": true } }))["ids"], json!([]));
+    assert_eq!(ada.mailbox("Team")["isSubscribed"], true);
+
+    let created = grace.ok("Mailbox/set", json!({ "create": { "m": { "name": "Old", "parentId": team } } }));
+    assert_eq!(created["newState"], grace.ok("Mailbox/get", json!({}))["state"]);
+    let child = text(&created["created"]["m"]["id"]);
+    assert_eq!(grace.update("Mailbox", &child, json!({ "name": "New" })), "");
+    assert!(subscribed().contains("/Team/New") && !subscribed().contains("/Team/Old"));
+    assert_eq!(ada.mailbox("New")["isSubscribed"], false);
+
+    grace.ok("Mailbox/set", json!({ "destroy": [child] }));
+    assert!(!subscribed().contains("/Team"));
+}
+
+#[test]
+fn a_guests_client_learns_of_a_subscription_by_imap_and_keeps_its_emails() {
+    let server = Server::start();
+    let mut ada = server.ada();
+    ada.create_mailbox("Team");
+    server.imap().request(&format!("c SETACL Team {GRACE} lr"), "c OK");
+    let mut grace = guest(&server, &ada);
+    let mut events = server.grace();
+    events.listen("types=Mailbox,Email", Some("unknown")).unwrap();
+    let event = events.next_event().unwrap().unwrap();
+    let before = &event["data"]["changed"][&ada.account];
+    assert_eq!(before["Mailbox"], grace.ok("Mailbox/get", json!({}))["state"]);
+
+    let unsubscribe = format!("a LOGIN {GRACE} hopper\r\nb UNSUBSCRIBE shared/{ADA}/Team");
+    server.node.connect("imap").request(&unsubscribe, "b OK");
+    assert_eq!(grace.mailbox("Team")["isSubscribed"], false);
+    assert_eq!(
+        grace.error("Mailbox/changes", json!({ "sinceState": before["Mailbox"] })),
+        "cannotCalculateChanges"
+    );
+    assert_eq!(grace.state(), before["Email"]);
+
+    assert_eq!(events.next_event().unwrap(), None);
+    events.listen("types=Mailbox,Email", Some(&text(&event["id"]))).unwrap();
+    let missed = events.next_event().unwrap().unwrap();
+    assert_eq!(
+        missed["data"]["changed"][&ada.account]["Mailbox"],
+        grace.ok("Mailbox/get", json!({}))["state"]
+    );
+}

@@ -12,6 +12,7 @@ pub mod data;
 mod deployment;
 pub mod facts;
 pub mod interface;
+pub mod jmap;
 
 use std::path::{Path, PathBuf};
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use compat::account_changes::{self, Builds};
-use compat::{backups, data, interface, releases};
+use compat::{backups, data, interface, jmap, releases};
 use jepsen::server::roost_binary;
 
 fn opens(name: &str) -> Result<()> {
@@ -111,4 +111,10 @@ fn the_last_release_gets_restored_mail_as_a_site() -> Result<()> {
 #[ignore = "soak: needs a build of the last release"]
 fn the_last_release_is_not_passed_over_by_a_backup_as_a_node() -> Result<()> {
     with_last_release(backups::beside_a_node)
+}
+
+#[test]
+#[ignore = "soak: needs a build of the last release"]
+fn the_last_release_serves_an_account_that_has_used_jmap() -> Result<()> {
+    with_last_release(jmap::across_rollback)
 }

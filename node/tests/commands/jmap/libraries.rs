@@ -87,3 +87,23 @@ fn jmap_jam_works_with_a_token() {
     let library = installed("jmap-jam").join("node_modules/jmap-jam/dist/index.js");
     use_library("jmap-jam", Command::new("node").arg(script("with_jam.mjs")).env("JMAP_JAM", library));
 }
+
+#[test]
+#[ignore = "soak: needs linters from PyPI and npm"]
+fn the_client_scripts_pass_their_checks() {
+    let python = installed("python-checks");
+    let javascript = installed("javascript");
+    if !python.exists() || !javascript.exists() {
+        return testkit::skip_unsupported("the linters are missing; the soak installs them");
+    }
+
+    for (tool, flags) in [
+        (python.join("bin/ruff"), "check --no-cache"),
+        (python.join("bin/mypy"), "--cache-dir /dev/null --ignore-missing-imports"),
+        (javascript.join("node_modules/.bin/oxlint"), "--deny-warnings"),
+    ] {
+        let mut check = Command::new(tool);
+        check.args(flags.split(' ')).arg(script("")).env("PYTHONPATH", &python);
+        CliOutput::from(check.output().unwrap()).ok();
+    }
+}

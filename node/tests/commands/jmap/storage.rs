@@ -1,10 +1,14 @@
 //! JMAP with each store, with encryption, and after a deletion and a restore.
 
+use std::time::Duration;
+
 use serde_json::json;
-use testkit::storage::{P256, encryption_keys};
+use testkit::client::jmap::Jmap;
+use testkit::databases::DatabaseProcess;
+use testkit::storage::{P256, RequestCounter, bucket_keys, encryption_keys};
 
 use super::{Calls, Server, WITH_ATTACHMENT};
-use crate::fixtures::node::{ADA, eventually};
+use crate::fixtures::node::{ADA, GRACE, TIMEOUT, eventually};
 
 #[test]
 fn each_store_serves_encrypted_mail_and_uploads_after_a_restart() {
@@ -74,9 +78,7 @@ fn a_restored_account_has_its_ids_and_settings_and_refuses_the_states_that_it_lo
 
     server.node.roost(&["account", "delete", ADA, "--yes"]).ok();
     server.node.roost(&["restore", ADA]).ok();
-    let mut ada = eventually("a login", || {
-        testkit::client::jmap::Jmap::login(server.address, ADA, "secret", crate::fixtures::node::TIMEOUT).ok()
-    });
+    let mut ada = eventually("a login", || Jmap::login(server.address, ADA, "secret", TIMEOUT).ok());
     assert_eq!(ada.query(json!({})), [&*saved]);
     assert_eq!(ada.email(&saved, &["threadId", "mailboxIds"]), email);
     assert_eq!(ada.ok("Identity/get", json!({}))["list"][0]["name"], "Ada");
@@ -86,4 +88,84 @@ fn a_restored_account_has_its_ids_and_settings_and_refuses_the_states_that_it_lo
     let new = ada.import("Subject: new\n\nx\n", 3);
     assert_eq!(ada.error("Email/changes", json!({ "sinceState": lost })), "cannotCalculateChanges");
     assert_eq!(ada.ok("Email/changes", json!({ "sinceState": state }))["created"], json!([new]));
+}
+
+#[test]
+fn objects_are_listed_without_downloads_and_an_outage_is_not_taken_for_missing_mail() {
+    let Some(mut minio) = DatabaseProcess::minio(false) else { return };
+    let counter = RequestCounter::start(minio.port, Duration::ZERO);
+    let mut server = Server::start();
+    let bucket = bucket_keys(counter.address);
+    let keys = encryption_keys(&server.node.path("keys"), P256);
+    server.node.restart_with(
+        "[mail]\n",
+        &format!("[mail]\n{bucket}format = \"objects\"\nobjects.cache = \"0\"\n{keys}\n"),
+    );
+
+    let mut ada = server.ada();
+    let id = ada.import(WITH_ATTACHMENT, 1);
+    let filed = ada.create_mailbox("Filed");
+    assert_eq!(ada.update("Email", &id, json!({ "mailboxIds": { &filed: true } })), "");
+    let listed = ["threadId", "mailboxIds", "subject", "preview", "hasAttachment"];
+    let email = ada.email(&id, &listed);
+    let blob = ada.upload(b"Subject: later\n\nx\n").unwrap();
+
+    server.node.stop();
+    server.node.start_again();
+    counter.take();
+    let mut ada = server.ada();
+    assert_eq!(ada.email(&id, &listed), email);
+    assert_eq!(counter.take(), [0, 0]);
+
+    minio.stop();
+    let search = json!({ "filter": { "body": "marmalade" } });
+    let import = json!({ "emails": { "e": { "blobId": blob, "mailboxIds": { filed: true } } } });
+    assert_eq!(ada.error("Email/get", json!({ "ids": [id] })), "serverUnavailable");
+    assert_eq!(ada.error("Email/query", search.clone()), "serverUnavailable");
+    assert_eq!(ada.error("Email/import", import), "serverUnavailable");
+
+    minio.start();
+    let attachment = eventually("the bucket is back", || server.ada().download(&format!("M{id}-2")).ok());
+    assert_eq!(attachment, b"a,b\n");
+    assert_eq!(server.ada().query(search), [&*id]);
+    assert_eq!(server.ada().query(json!({})), [id]);
+}
+
+#[test]
+fn the_next_user_of_a_deleted_name_gets_nothing_of_the_last_one() {
+    let server = Server::start_adding(&format!("[sieve]\nsubmission = \"{}\"\n", testkit::reserve_port()));
+    let mut ada = server.ada();
+    let id = ada.import("Subject: private\n\nx\n", 1);
+    let upload = ada.upload(b"private").unwrap();
+    assert_eq!(ada.update("Identity", "primary", json!({ "name": "Ada" })), "");
+    assert_eq!(ada.update("VacationResponse", "singleton", json!({ "textBody": "private" })), "");
+    let state = ada.state();
+
+    // Ada is also a guest of Grace, and has left an upload there.
+    let mut of_grace = server.node.connect("imap");
+    let share = format!("b SETACL INBOX {ADA} lri");
+    of_grace.request(&format!("a LOGIN {GRACE} hopper\r\n{share}"), "b OK");
+    ada.account = server.grace().account;
+    let as_guest = ada.upload(b"private").unwrap();
+    let mut events = server.ada();
+    events.listen("types=Email", None).unwrap();
+
+    server.node.set_users(format!("{ADA}:{{PLAIN}}next::::::\n{GRACE}:{{PLAIN}}hopper::::::\n"));
+    let next_user = || eventually("a login", || Jmap::login(server.address, ADA, "next", TIMEOUT).ok());
+    next_user();
+    server.node.roost(&["account", "delete", ADA, "--yes"]).ok();
+    assert!(Jmap::login(server.address, ADA, "secret", TIMEOUT).is_err());
+
+    let mut next = next_user();
+    let new = next.import("Subject: new\n\nx\n", 2);
+    assert!(!matches!(events.next_event(), Ok(Some(_))));
+    assert_eq!(next.query(json!({})), [new]);
+    assert!(next.download(&format!("M{id}")).is_err() && next.download(&upload).is_err());
+    assert_eq!(next.ok("Identity/get", json!({}))["list"][0]["name"], "");
+    assert!(next.ok("VacationResponse/get", json!({}))["list"][0]["textBody"].is_null());
+    assert_eq!(next.error("Email/changes", json!({ "sinceState": state })), "cannotCalculateChanges");
+
+    next.account = ada.account;
+    assert_eq!(next.error("Mailbox/get", json!({})), "accountNotFound");
+    assert!(next.download(&as_guest).is_err());
 }

@@ -13,6 +13,7 @@ mod core;
 mod disk;
 pub mod fuzz;
 mod groups;
+mod housekeeping;
 mod identity;
 mod leader;
 mod leader_client;
@@ -20,6 +21,7 @@ mod leader_probe;
 mod members;
 mod mirror;
 mod rebuild;
+mod start_error;
 mod succession;
 
 use std::collections::BTreeMap;
@@ -38,34 +40,30 @@ use openraft::raft::ClientWriteResult;
 use openraft::{BasicNode, Config, Instant as _, RaftMetrics, SnapshotPolicy};
 
 use self::bootstrap::{Identity, JoiningNode, StartRole};
+use self::housekeeping::{housekeep, tick_unless_alone};
 use self::identity::MarkFile;
+use self::start_error::failed;
 use crate::command::{Answer, Command, Refusal, Request, RequestId, SessionId};
 use crate::lease::LeaseLength;
 use crate::peer::error::VoterError;
 use crate::peer::message::{JoinVerdict, MemberChange, RaftId, VoterReply, VoterRequest, node_of, raft_id};
 use crate::peer::{GroupEndpoint, NoPeers, PeerHandler, Peers};
-use crate::raft::log::{LogOptions, OpenError};
+use crate::raft::log::LogOptions;
 use crate::raft::machine::{Machine, StateReader};
 use crate::raft::network::Network;
 use crate::raft::sled_cache::SledCache;
 use crate::raft::snapshot::Snapshots;
-use crate::raft::store::{LogReader, LogStore};
+use crate::raft::store::LogStore;
 use crate::raft::{LogId, Raft, TypeConfig, run_to_completion};
 
 pub(crate) use self::core::VoterCore;
 pub use self::rebuild::RebuiltState;
+pub use self::start_error::StartError;
 
-/// A snapshot is due after this many entries or `SNAPSHOT_BYTES` of log, whichever comes first.
-const SNAPSHOT_ENTRIES: u64 = 10_000;
-const SNAPSHOT_BYTES: u64 = 32 << 20;
-/// A snapshot also waits until the log reaches the last snapshot's size divided by this, because large
-/// snapshots are slow to write.
-const SNAPSHOT_DIVISOR: u64 = 8;
 /// Entries kept after a snapshot for slightly lagging peers.
 const KEEP_ENTRIES: u64 = 64;
 /// Maximum number of entries in one append.
 const APPEND_ENTRIES: u64 = 64;
-const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 /// Startup timeout for a single-node site.
 const START_MAX: Duration = Duration::from_secs(60);
 /// How long a request is retried before its result is reported as unknown.
@@ -133,67 +131,6 @@ impl VoterOptions {
     fn founders(&self) -> BTreeMap<RaftId, BasicNode> {
         self.voters().into_iter().map(|node| (raft_id(node, 0), BasicNode::new(""))).collect()
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error(transparent)]
-    Log(#[from] OpenError),
-    #[error(transparent)]
-    Fs(#[from] nfs_compat::Error),
-    #[error("cannot use the coordination state cache: {0}")]
-    Copy(#[source] std::io::Error),
-    #[error(
-        "replication.slot was {found} at this node's first start, and is {wanted} now. Set it back, or, if the site has no mail \
-         yet, empty node.state_dir at all its nodes, and mail.root"
-    )]
-    OtherSite { found: u8, wanted: u8 },
-    /// The volume has been served by a newer coordination service than the one in this directory.
-    #[error(
-        "the volume has seen coordination incarnation {floor}, but this state directory has {found}: it is an old copy"
-    )]
-    OldIncarnation { found: u32, floor: u32 },
-    #[error("the volume's incarnation is the highest possible")]
-    IncarnationsUsedUp,
-    #[error("this state directory belongs to node {found}, but the configuration says node {wanted}")]
-    OtherNode { found: u8, wanted: u8 },
-    #[error(
-        "this site was founded with cluster.groups = {found}, but the configuration says \
-         {wanted}: set cluster.groups = {found} on all its nodes; a different number requires \
-         founding the site again"
-    )]
-    OtherGroups { found: u16, wanted: u16 },
-    /// Part of the directory was lost, and with it the voter's Raft promises (L-RS2).
-    #[error(
-        "the coordination log in {} is not the one this node had: restore it, or remove the whole \
-         directory and add the node again with `roost cluster remove` and `roost cluster add`",
-        path.display()
-    )]
-    LogLost { path: PathBuf },
-    /// The node's disk was lost, and with it the voter's Raft promises (L-RS2).
-    #[error("{0}")]
-    OtherStore(String),
-    /// The disk of the state directory is nearly full (L-RS5).
-    #[error("{0}")]
-    DiskFull(String),
-    /// The volume was served before, but its witnesses are lost.
-    #[error(
-        "the volume was served before, but this node's state_dir has no record of it. If another node \
-         serves it, make both members of one site, as docs/setup/cluster.md describes. Otherwise restore the \
-         state_dir if you have it; if it is lost, run `roost cluster rebuild --config FILE`"
-    )]
-    StateLost,
-    /// The store was restored from an older copy, or a second process runs on a clone of it (L-RS2).
-    #[error("{0}")]
-    PutBack(String),
-    /// Another process of this node is alive.
-    #[error("{0}")]
-    AlreadyRunning(String),
-    /// The node was removed from its site and cannot rejoin with this store.
-    #[error("{0}")]
-    Removed(String),
-    #[error("cannot start the coordination service: {0}")]
-    Raft(String),
 }
 
 /// A request got no answer. It is unknown whether it was applied (L-CM2).
@@ -705,10 +642,6 @@ pub(crate) fn write_result_to_answer(
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> StartError {
-    StartError::Raft(error.to_string())
-}
-
 fn raft_config() -> Result<Config, StartError> {
     let config = Config {
         cluster_name: "roost".to_owned(),
@@ -795,46 +728,4 @@ fn open_at(
 
     let threads = Threads { log, copy };
     Ok(GroupStorage { store, machine, threads, blank, identity: None, mark_file, snapshot, rebuilt_at })
-}
-
-/// Switches Raft's timer off while this node leads a group of one, in which it has no heartbeat to send.
-async fn tick_unless_alone(raft: Raft) {
-    let mut server = raft.server_metrics();
-    loop {
-        let is_alone = {
-            let server = server.borrow_watched();
-            server.state.is_leader() && server.membership_config.nodes().count() == 1
-        };
-        raft.runtime_config().tick(!is_alone);
-        if server.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Takes a snapshot when the log has grown large. OpenRaft's own policy ignores the size of entries.
-async fn housekeep(raft: Raft, log: LogReader, snapshots: Arc<Snapshots>) {
-    let mut tried_at = None;
-    loop {
-        tokio::time::sleep(HOUSEKEEPING_EVERY).await;
-        let (applied, covered) = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            (metrics.last_applied.map_or(0, |id| id.index), metrics.snapshot.map_or(0, |id| id.index))
-        };
-
-        let bytes = log.bytes() as u64;
-        let entries = applied.saturating_sub(covered);
-        let long = entries >= SNAPSHOT_ENTRIES || bytes >= SNAPSHOT_BYTES;
-        if !long || bytes < snapshots.length() / SNAPSHOT_DIVISOR || tried_at == Some(applied) {
-            continue;
-        }
-
-        tried_at = Some(applied);
-        let begun = raft.clone();
-        if let Some(Err(error)) = run_to_completion(async move { begun.trigger().snapshot().await }).await {
-            tracing::debug!(%error, "cannot take a snapshot: the coordination service has stopped");
-            return;
-        }
-    }
 }

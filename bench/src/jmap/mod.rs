@@ -79,12 +79,7 @@ pub(crate) fn measure(place: &Path, messages: Option<u64>) -> Result<()> {
     let mut of_cyrus = Jmap::connect(cyrus.jmap, Some(&basic(cyrus::USER, "any")), TIMEOUT)?;
     of_cyrus.read_session("/jmap/")?;
     let mut subjects = [
-        Subject::new(
-            "Roost",
-            pid,
-            roost.ports().imap(0)?,
-            Jmap::login(address, &user(0), &password(0), TIMEOUT)?,
-        ),
+        Subject::of_roost(&roost, address)?,
         Subject::new(
             "Cyrus",
             cyrus.process.pid(),
@@ -106,6 +101,14 @@ pub(crate) fn measure(place: &Path, messages: Option<u64>) -> Result<()> {
             let Costs { cold_screen, screen, resync } = subject.costs().context(subject.name)?;
             println!("| {size} | {} | {cold_screen:.0} | {screen:.2} | {resync:.2} |", subject.name);
         }
+
+        // The account is open before the request, but its index is gone, as after half an hour without use.
+        roost.stop()?;
+        roost.restart()?;
+        subjects[0] = Subject { appended: subjects[0].appended, ..Subject::of_roost(&roost, address)? };
+        let query = subjects[0].inbox_query()?;
+        let (_, rebuilt) = subjects[0].first_screen(&query)?;
+        println!("| {size} | Roost, after a restart | {rebuilt:.0} | | |");
     }
     println!("\nAll times are milliseconds of CPU. An idle event source takes {kib:.1} KiB in Roost.");
     Ok(())
@@ -131,6 +134,12 @@ fn median(mut values: Vec<f64>) -> f64 {
 impl Subject {
     fn new(name: &'static str, pid: u32, imap: Imap, jmap: Jmap) -> Self {
         Self { name, pid, imap, jmap, appended: 0 }
+    }
+
+    fn of_roost(roost: &Server, address: SocketAddr) -> Result<Self> {
+        let pid = roost.pid().context("not started")?;
+        let jmap = Jmap::login(address, &user(0), &password(0), TIMEOUT)?;
+        Ok(Self::new("Roost", pid, roost.ports().imap(0)?, jmap))
     }
 
     /// Each message arrives a minute after the one before it.
@@ -183,13 +192,19 @@ impl Subject {
         Ok((responses.into_iter().map(|mut response| response[1].take()).collect(), used_ns as f64 / 1e6))
     }
 
-    fn costs(&mut self) -> Result<Costs> {
+    /// The query for the threads of INBOX, newest first.
+    fn inbox_query(&mut self) -> Result<Value> {
         self.jmap.using = ["core", "mail"].map(|name| format!("urn:ietf:params:jmap:{name}")).into();
         let inbox =
             self.jmap.call("Mailbox/query", json!({ "filter": { "role": "inbox" } }))?["ids"][0].take();
         let newest = json!([{ "property": "receivedAt", "isAscending": false }]);
-        let query = json!({ "filter": { "inMailbox": inbox }, "sort": newest, "collapseThreads": true, "calculateTotal": true });
+        Ok(
+            json!({ "filter": { "inMailbox": inbox }, "sort": newest, "collapseThreads": true, "calculateTotal": true }),
+        )
+    }
 
+    fn costs(&mut self) -> Result<Costs> {
+        let query = self.inbox_query()?;
         let (_, cold_screen) = self.first_screen(&query)?;
         let screens = (0..ROUNDS).map(|_| Ok(self.first_screen(&query)?.1)).collect::<Result<_>>()?;
         self.imap.select("INBOX")?;

@@ -5,7 +5,7 @@
 
 use model::{Flag, MessageId, ModSeq, Uid};
 
-use crate::ThreadId;
+use crate::reader::thread_id::ThreadId;
 use crate::snapshot::MessageView;
 
 /// A condition on one message.

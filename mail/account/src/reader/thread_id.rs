@@ -5,7 +5,7 @@
 use message::header::fields_named;
 use model::MessageId;
 
-use crate::Fields;
+use crate::reader::cache::fields::Fields;
 
 /// The first identifier in the first of these fields that has one stands for the thread's root.
 const ROOT_FIELDS: [&str; 3] = ["references", "in-reply-to", "message-id"];

@@ -4,13 +4,20 @@ use serde_json::json;
 use testkit::client::jmap::{Jmap, strings};
 
 use super::{Calls, Server, text};
-use crate::fixtures::node::{ADA, GRACE};
+use crate::fixtures::node::{ADA, GRACE, eventually};
 
 /// Grace, whose calls go to Ada's account.
 fn guest(server: &Server, ada: &Jmap) -> Jmap {
     let mut grace = server.grace();
     grace.account.clone_from(&ada.account);
     grace
+}
+
+/// Gives Grace rights to a mailbox of Ada, and waits until that has subscribed her to it.
+fn share(server: &Server, mailbox: &str, rights: &str) {
+    server.imap().request(&format!("c SETACL {mailbox} {GRACE} {rights}"), "c OK");
+    let mut grace = guest(server, &server.ada());
+    eventually("the subscription", || (grace.mailbox(mailbox)["isSubscribed"] == true).then_some(()));
 }
 
 #[test]
@@ -64,7 +71,7 @@ fn a_guest_moves_mail_between_accounts_and_has_a_seen_flag_of_their_own() {
     let mut ada = server.ada();
     let id = ada.import("Subject: a\n\nx\n", 1);
     let of_ada = ada.upload(b"private").unwrap();
-    server.imap().request(&format!("c SETACL INBOX {GRACE} lrswite"), "c OK");
+    share(&server, "INBOX", "lrswite");
     let mut grace = guest(&server, &ada);
     let mut events = server.grace();
     events.listen("types=Email", None).unwrap();
@@ -146,13 +153,12 @@ fn a_guest_has_the_same_subscriptions_in_both_protocols_and_not_those_of_the_own
     let server = Server::start();
     let mut ada = server.ada();
     let team = ada.create_mailbox("Team");
-    server.imap().request(&format!("c SETACL Team {GRACE} lrkx"), "c OK");
+    share(&server, "Team", "lrkx");
     let mut imap = server.node.connect("imap");
     imap.request(&format!("a LOGIN {GRACE} hopper"), "a OK");
     let mut subscribed = || imap.request("b LSUB \"\" *", "b OK");
     let mut grace = guest(&server, &ada);
     assert!(subscribed().contains("/Team"));
-    assert_eq!(grace.mailbox("Team")["isSubscribed"], true);
 
     assert_eq!(grace.update("Mailbox", &team, json!({ "isSubscribed": false })), "");
     assert!(!subscribed().contains("/Team"));
@@ -175,7 +181,7 @@ fn a_guests_client_learns_of_a_subscription_by_imap_and_keeps_its_emails() {
     let server = Server::start();
     let mut ada = server.ada();
     ada.create_mailbox("Team");
-    server.imap().request(&format!("c SETACL Team {GRACE} lr"), "c OK");
+    share(&server, "Team", "lr");
     let mut grace = guest(&server, &ada);
     let mut events = server.grace();
     events.listen("types=Mailbox,Email", Some("unknown")).unwrap();

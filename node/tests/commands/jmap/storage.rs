@@ -146,6 +146,7 @@ fn the_next_user_of_a_deleted_name_gets_nothing_of_the_last_one() {
     let share = format!("b SETACL INBOX {ADA} lri");
     of_grace.request(&format!("a LOGIN {GRACE} hopper\r\n{share}"), "b OK");
     ada.account = server.grace().account;
+    eventually("the subscription", || (ada.mailbox("INBOX")["isSubscribed"] == true).then_some(()));
     let as_guest = ada.upload(b"private").unwrap();
     let mut events = server.ada();
     events.listen("types=Email", None).unwrap();

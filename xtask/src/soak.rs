@@ -56,16 +56,17 @@ pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
     for round in 1.. {
         println!("=== round {round}");
         let mut jobs: Vec<Job> = tests.iter().map(|test| with_fresh_seed(test, minutes)).collect();
-        // A soak of full length runs every test at least once. The shortest one still runs the last release.
-        for job in jobs.iter_mut().filter(|_| round == 1) {
-            job.ignores_deadline = minutes >= testkit::SOAK_MINUTES || release::needs_previous(job);
-        }
         if round == 1 {
             let lint =
                 "clippy --workspace --lib --bins --examples --features roost/seeded-bugs -- -D warnings";
             jobs.push(Job::cargo(root, "clippy with planted bugs", lint));
             // The comments have no examples to run, and looking for them takes too long for the gate.
             jobs.push(Job::cargo(root, "doc tests", "test --workspace --doc"));
+
+            // A soak of full length runs every job at least once. The shortest one still runs the last release.
+            for job in &mut jobs {
+                job.ignores_deadline = minutes >= testkit::SOAK_MINUTES || release::needs_previous(job);
+            }
         }
         let not_started = runner::run(root, jobs, Limits::soak(deadline), |outcome| report.add(outcome))?;
         println!("=== round {round} ended after {} s", start.elapsed().as_secs());

@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt;
 use super::link::NodeLink;
 use super::{Edge, relay};
 use crate::cluster::sessions::SessionRegistration;
-use crate::frontend::connection::{broken, read_into, sleep_until, stopped};
+use crate::frontend::connection::{broken, read_with, sleep_until, stopped};
 use crate::frontend::edge_protocol::{Credentials, EdgeClient, EdgeRequest, LoginReply};
 use crate::frontend::listener::{ClientHandler, ListenerContext, Protocol, connection};
 use crate::frontend::stream::Stream;
@@ -178,8 +178,9 @@ impl EdgeLogin<'_> {
                 None => {
                     let deadline = session.deadline();
                     let wants_input = session.wants_input();
+                    let receive = |bytes: &[u8]| session.handle(time::now(), Input::Received(bytes));
                     tokio::select! {
-                        read = read_into(stream, &mut *session), if wants_input => {
+                        read = read_with(stream, receive), if wants_input => {
                             read?;
                             continue;
                         }

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - Bytes go from the socket straight into the session. An idle connection holds no buffer.
+//! - A command sees every change of its account that was committed before the command was sent.
 //! - Output is written before more input is read. A client that stops reading gets no further service, and is
 //!   disconnected after `output_stall`.
 
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
+use account::Snapshot;
 use bytes::{Buf, Bytes};
 use futures::stream::{FuturesUnordered, StreamExt};
 use locking::LeaseState;
@@ -49,6 +51,8 @@ thread_local! {
     /// Shared by all sessions on this thread. It never holds data across an await.
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
 }
+
+type AccountChanges = watch::Receiver<Option<Arc<Snapshot>>>;
 
 /// A client connection and its session.
 pub struct ClientConnection {
@@ -86,8 +90,11 @@ pub(super) enum SessionExit {
 
 /// The event that woke the session loop.
 enum Event {
-    /// The number of bytes read, and the time.
-    Read(io::Result<(usize, Instant)>),
+    /// The session has got input, at this time.
+    Read(Instant),
+    /// Input that the session gets once it knows of the account's latest change.
+    ReadAfterChange(Vec<u8>),
+    ReadFailed(io::Error),
     Settled(session::Ticket, Box<BackendStep>),
     Changed,
     Deadline,
@@ -133,7 +140,7 @@ impl ClientConnection {
     /// Runs the session on this node until it closes or moves. An account that it has joined must be bound.
     async fn serve_locally(&mut self) -> SessionExit {
         let mut working = FuturesUnordered::<BackendFuture>::new();
-        let mut changes: Option<watch::Receiver<_>> = None;
+        let mut changes: Option<AccountChanges> = None;
         let mut told_stopping = false;
         let mut last_input = time::now();
         self.backend.may_unauthenticate = self.resuming.connection.may_unauthenticate;
@@ -167,12 +174,13 @@ impl ClientConnection {
             }
 
             match self.event(&mut working, changes.as_mut(), told_stopping).await {
-                Event::Read(Ok((count, at))) => {
-                    last_input = at;
-                    let by = ByProtocol { protocol: self.protocol };
-                    self.metrics.received_bytes.get_or_create(&by).inc_by(count as u64);
+                Event::Read(at) => last_input = at,
+                Event::ReadAfterChange(bytes) => {
+                    last_input = time::now();
+                    self.follow_change(changes.as_mut()).await;
+                    self.session.handle(time::now(), Input::Received(&bytes));
                 }
-                Event::Read(Err(error)) => return SessionExit::Closed(broken(&error)),
+                Event::ReadFailed(error) => return SessionExit::Closed(broken(&error)),
                 Event::Settled(ticket, settled) => match self.backend.complete(ticket, *settled) {
                     ControlFlow::Break(BackendOutcome::Proxied(carried)) => {
                         return SessionExit::Proxied(carried);
@@ -182,16 +190,7 @@ impl ClientConnection {
                     }
                     ControlFlow::Continue(more) => working.push(more),
                 },
-                Event::Changed => {
-                    let snapshot = changes.as_mut().and_then(|changes| changes.borrow_and_update().clone());
-                    if let Some(snapshot) = snapshot {
-                        if let Some(joined) = &mut self.backend.joined {
-                            joined.update_snapshot(&snapshot);
-                        }
-                        Box::pin(self.backend.refresh_virtual()).await;
-                        self.session.handle(time::now(), Input::Changed(self.backend.for_session(snapshot)));
-                    }
-                }
+                Event::Changed => self.follow_change(changes.as_mut()).await,
                 // The top of the loop handles the new lease state before anything else.
                 Event::LeaseChanged => self.backend.cut |= self.backend.joined.is_some(),
                 Event::Deadline => self.session.handle(time::now(), Input::Expired),
@@ -214,6 +213,17 @@ impl ClientConnection {
                 },
             }
         }
+    }
+
+    /// Passes the account's latest change to the session, with its effect on virtual mailboxes.
+    async fn follow_change(&mut self, changes: Option<&mut AccountChanges>) {
+        let Some(snapshot) = changes.and_then(|changes| changes.borrow_and_update().clone()) else { return };
+        if let Some(joined) = &mut self.backend.joined {
+            joined.update_snapshot(&snapshot);
+        }
+
+        Box::pin(self.backend.refresh_virtual()).await;
+        self.session.handle(time::now(), Input::Changed(self.backend.for_session(snapshot)));
     }
 
     /// Processes the session's output until it has no more. Returns `Some` if the session leaves the local loop.
@@ -549,18 +559,30 @@ impl ClientConnection {
         Ok(())
     }
 
-    async fn event<T>(
+    async fn event(
         &mut self,
         working: &mut FuturesUnordered<BackendFuture>,
-        changes: Option<&mut watch::Receiver<T>>,
+        changes: Option<&mut AccountChanges>,
         told_stopping: bool,
     ) -> Event {
         let deadline = self.session.deadline();
         let reads = self.session.wants_input();
         let leaving =
             if working.is_empty() { self.handover.as_ref().map(HandoverNotice::clients_until) } else { None };
-        let session = &mut self.session;
-        let stream = &mut self.stream;
+
+        // The order of the branches below cannot do this: a change and a command can both come between two polls.
+        let unseen = changes.as_deref().cloned();
+        let receive = |bytes: &[u8]| {
+            let by = ByProtocol { protocol: self.protocol };
+            self.metrics.received_bytes.get_or_create(&by).inc_by(bytes.len() as u64);
+            if unseen.as_ref().is_some_and(|unseen| unseen.has_changed().unwrap_or(false)) {
+                return Event::ReadAfterChange(bytes.to_vec());
+            }
+
+            let now = time::now();
+            self.session.handle(now, Input::Received(bytes));
+            Event::Read(now)
+        };
 
         tokio::select! {
             biased;
@@ -569,7 +591,7 @@ impl ClientConnection {
             Some((ticket, settled)) = working.next(), if !working.is_empty() => {
                 Event::Settled(ticket, Box::new(settled))
             }
-            read = read_into(stream, &mut **session), if reads => Event::Read(read),
+            read = read_with(&mut self.stream, receive), if reads => read.unwrap_or_else(Event::ReadFailed),
             () = changed(changes) => Event::Changed,
             () = sleep_until(deadline) => Event::Deadline,
             () = stopped(&mut self.stopping), if !told_stopping => Event::Stopping,
@@ -579,26 +601,21 @@ impl ClientConnection {
     }
 }
 
-/// Reads from the socket and passes the bytes to the session.
-pub(crate) async fn read_into(
-    stream: &mut Stream,
-    session: &mut dyn Session,
-) -> io::Result<(usize, Instant)> {
+/// Reads from the socket once, and lends the bytes to `receive`.
+pub(crate) async fn read_with<T>(stream: &mut Stream, mut receive: impl FnMut(&[u8]) -> T) -> io::Result<T> {
     poll_fn(|cx| {
         READ_BUFFER.with(|buffer| {
             let mut buffer = buffer.borrow_mut();
             let mut read = ReadBuf::new(&mut buffer);
             ready!(Pin::new(&mut *stream).poll_read(cx, &mut read))?;
-            let now = time::now();
-            session.handle(now, Input::Received(read.filled()));
-            Poll::Ready(Ok((read.filled().len(), now)))
+            Poll::Ready(Ok(receive(read.filled())))
         })
     })
     .await
 }
 
 /// Waits for a change. Never completes if the channel is absent or closed.
-async fn changed<T>(changes: Option<&mut watch::Receiver<T>>) {
+async fn changed(changes: Option<&mut AccountChanges>) {
     match changes {
         Some(changes) => {
             if changes.changed().await.is_err() {

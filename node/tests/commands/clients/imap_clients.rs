@@ -270,3 +270,17 @@ fn extensions_answer_as_dovecot_does() {
         assert_eq!(actual, expected, "{command}");
     }
 }
+
+#[test]
+fn a_command_sees_a_change_that_was_made_while_its_session_was_writing() {
+    let node = Node::start();
+    let mut imap = node.connect("imap");
+    imap.request(&format!("a LOGIN {ADA} secret\r\nb CREATE Team"), "b OK");
+
+    // The replies are larger than the socket's buffer, so the session then finds the change and the command together.
+    imap.send("c CAPABILITY\r\n".repeat(1000).as_bytes());
+    imap.read_until("c OK");
+    node.roost(&["mailbox", "subscribe", ADA, "Team"]).ok();
+
+    assert!(imap.request("d LSUB \"\" *", "d OK").contains("Team"));
+}

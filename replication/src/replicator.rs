@@ -556,7 +556,7 @@ impl Replicator {
         let is_here = |id: GenerationId| host.owner(id.account) == OwnerNode::Local && is_current(id);
         for peer in &self.peers {
             peer.guards.retain(is_here);
-            // A parked stream ends at its next attempt.
+            // A stream that is parked, or whose peer is down, ends when it is woken.
             for stream in peer.streams.lock().values().filter(|stream| stream.account.has_moved()) {
                 stream.retry();
             }

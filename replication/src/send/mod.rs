@@ -201,9 +201,15 @@ impl StreamSender {
         let mut up = self.peer.up.subscribe();
         let mut any = self.peer.any.subscribe();
         loop {
-            // The watch senders live as long as the node.
-            if up.wait_for(|up| *up).await.is_err() {
-                return;
+            while !*up.borrow_and_update() {
+                if self.has_moved() && self.try_close() {
+                    return;
+                }
+                tokio::select! {
+                    // The sender is part of `self.peer`, so this cannot fail.
+                    _ = up.changed() => {}
+                    () = self.stream.retry_now.notified() => {}
+                }
             }
 
             any.mark_unchanged();

@@ -187,3 +187,31 @@ fn every_node_of_a_site_follows_an_alias_a_rename_and_a_deletion() {
     nodes.roost(1, &["cluster", "move", LOVELACE, &format!("a{elsewhere}")]).ok();
     assert_eq!([1, 2, 3].map(|id| count(id, LOVELACE)), [1; 3]);
 }
+
+#[test]
+fn during_an_outage_unsent_mail_is_listed_only_under_the_name_that_has_it() {
+    let Pair { a, mut b, _pki } = pair_with_a_message();
+    let await_behind = |users: &[&str]| {
+        eventually(&format!("site b is behind for {users:?}"), || {
+            let status = a.roost(&["replication", "status", "--json"]).json();
+            let behind = status[0]["sites"][0]["behind"].as_array().unwrap();
+            let mut listed: Vec<_> = behind.iter().map(|account| account["user"].as_str().unwrap()).collect();
+            listed.sort_unstable();
+            (listed == users).then_some(())
+        });
+    };
+    b.stop();
+    a.wait_for_peers(false);
+    deliver(&a, ADA, "unsent");
+    deliver(&a, GRACE, "unsent");
+    await_behind(&[ADA, GRACE]);
+
+    a.roost(&["account", "delete", GRACE, "--yes"]).ok();
+    a.roost(&["account", "rename", ADA, LOVELACE]).ok();
+    a.set_users(format!("{LOVELACE}:{{PLAIN}}secret\n"));
+    await_behind(&[LOVELACE]);
+
+    b.start_again();
+    b.set_users(format!("{LOVELACE}:{{PLAIN}}secret\n"));
+    eventually("site b has the mail", || (b.inbox_count(LOVELACE) == 2).then_some(()));
+}

@@ -62,11 +62,39 @@ impl Demo {
         run(&all, b"").json()
     }
 
+    /// Makes the node of site a with this id the account's owner.
+    pub(crate) fn move_account(&self, user: &str, node: usize) {
+        let words = ["--config", self.config(0), "cluster", "move", user, &node.to_string()];
+        eventually("the move", || (run(&words, b"").code == 0).then_some(()));
+    }
+
     /// Returns the index and process ID of the node in site a that owns the user's account.
     fn owner(&self, user: &str) -> (usize, Pid) {
         let shown = self.roost(A1, &["lock", "show", "--json", user]);
         let owner = usize::try_from(shown[0]["owner_id"].as_u64().unwrap()).unwrap() - 1;
         (owner, Pid::from_raw(i32::try_from(self.pid(owner)).unwrap()))
+    }
+
+    /// Waits until the account's owner, and no other node, says that site b lacks something. A new site balances its
+    /// accounts, so the owner can change at any time.
+    fn await_lag_at_owner_only(&self, user: &str) {
+        eventually("only the owner says that site b lacks something", || {
+            let status = self.roost(A1, &["replication", "status", "--json", user]);
+            let nodes = status.as_array().unwrap().iter();
+            let behind = nodes.filter(|node| node["sites"][0]["behind"][0]["user"] == user);
+            let shown = self.roost(A1, &["lock", "show", "--json", user]);
+            behind.map(|node| &node["node"]).eq([&shown[0]["owner_id"]]).then_some(())
+        });
+    }
+
+    /// Pauses replication at site b, and waits until all nodes of site a have noticed.
+    fn cut_link(&self) {
+        self.roost(B1, &["replication", "pause", "--json", "a"]);
+        eventually("site a notices", || {
+            let status = self.roost(A1, &["replication", "status", "--json"]);
+            let nodes = status.as_array().unwrap();
+            (nodes.len() == 3 && nodes.iter().all(|node| node["sites"][0]["up"] == false)).then_some(())
+        });
     }
 
     /// Waits until both sites show the same INBOX with the given number of messages, and returns it.
@@ -122,12 +150,7 @@ fn an_idle_client_is_notified_of_mail_delivered_at_the_peer_site() {
 fn partitioned_sites_both_accept_mail_and_converge_afterwards() {
     let demo = Demo::start(&[]);
     demo.converge(ADA, 1);
-    demo.roost(B1, &["replication", "pause", "--json", "a"]);
-    eventually("site a notices", || {
-        let status = demo.roost(A1, &["replication", "status", "--json"]);
-        let nodes = status.as_array().unwrap();
-        (nodes.len() == 3 && nodes.iter().all(|node| node["sites"][0]["up"] == false)).then_some(())
-    });
+    demo.cut_link();
     for number in 0..3 {
         demo.deliver(A1, ADA, &format!("a{number}"));
         demo.deliver(B1, ADA, &format!("b{number}"));
@@ -144,9 +167,7 @@ fn partitioned_sites_both_accept_mail_and_converge_afterwards() {
     for (at, flag) in [(A1, "\\Flagged"), (B1, "\\Seen")] {
         demo.roost(at, &["flags", "add", "--json", ADA, flag, "uid", "1"]);
     }
-    let lag = demo.roost(A1, &["replication", "status", "--json", ADA]);
-    let behind = lag.as_array().unwrap().iter().filter(|node| node["sites"][0]["behind"][0]["user"] == ADA);
-    assert_eq!(behind.count(), 1, "the owner says that site b lacks something: {lag}");
+    demo.await_lag_at_owner_only(ADA);
     let renumbered = || {
         let stats = demo.roost(B1, &["stats", "--json"]);
         stats["metrics"]["roost_replication_renumbered_total"][""].as_f64().unwrap()
@@ -164,6 +185,22 @@ fn partitioned_sites_both_accept_mail_and_converge_afterwards() {
     // Site a's new messages are renumbered, because site b had already shown higher UIDs (R-U5).
     assert_eq!(at_a.iter().filter(|(uid, ..)| !uids.contains(uid)).count(), 3, "{at_a:?}, then {both:?}");
     eventually("they are counted where they came late", || (renumbered() >= 3.0).then_some(()));
+}
+
+#[test]
+fn an_account_that_moves_during_an_outage_is_counted_once_and_sent_afterwards() {
+    let demo = Demo::start(&[]);
+    demo.converge(ADA, 1);
+    demo.cut_link();
+    demo.deliver(A1, ADA, "stranded");
+
+    demo.move_account(ADA, 1);
+    demo.await_lag_at_owner_only(ADA);
+    demo.move_account(ADA, 2);
+    demo.await_lag_at_owner_only(ADA);
+
+    demo.roost(B1, &["replication", "resume", "--json", "a"]);
+    demo.converge(ADA, 2);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use testkit::client::jmap::Jmap;
 use testkit::client::jmap_cache::JmapCache;
 
 use super::{Calls, Server, text};
-use crate::fixtures::node::{TIMEOUT, eventually, run};
+use crate::fixtures::node::{TIMEOUT, eventually};
 use crate::fixtures::pair::{addresses, pki, site_config};
 use crate::setup::demo::Demo;
 
@@ -188,7 +188,7 @@ fn a_mailbox_whose_deletion_lost_to_new_mail_returns_to_a_client_that_saw_it_go(
 }
 
 /// Repeats the calls while a busy machine makes the site defer them.
-fn until_served<T>(mut calls: impl FnMut() -> Result<T, Failure>) -> T {
+pub(super) fn until_served<T>(mut calls: impl FnMut() -> Result<T, Failure>) -> T {
     eventually("the site serves", || match calls() {
         Err(Failure::Broken(why)) => panic!("{why}"),
         outcome => outcome.ok(),
@@ -217,10 +217,7 @@ fn every_node_and_the_edge_serve_one_account_through_handovers_and_the_loss_of_i
     let large = vec![b'x'; 1 << 20];
     let blob = until_served(|| login(0)?.upload(&large));
     for node in 1..=3 {
-        eventually("the move", || {
-            (run(&["--config", demo.config(0), "cluster", "move", user, &node.to_string()], b"").code == 0)
-                .then_some(())
-        });
+        demo.move_account(user, node);
         let id = follow(node - 1).remove(0);
         let event = until_served(|| {
             let mut events = login(node % 3 + 1)?;

@@ -3,8 +3,10 @@
 use serde_json::json;
 use testkit::client::jmap::{Jmap, strings};
 
+use super::roaming::until_served;
 use super::{Calls, Server, text};
-use crate::fixtures::node::{ADA, GRACE, eventually};
+use crate::fixtures::node::{ADA, GRACE, TIMEOUT, eventually, run};
+use crate::setup::demo::Demo;
 
 /// Grace, whose calls go to Ada's account.
 fn guest(server: &Server, ada: &Jmap) -> Jmap {
@@ -205,4 +207,75 @@ fn a_guests_client_learns_of_a_subscription_by_imap_and_keeps_its_emails() {
         missed["data"]["changed"][&ada.account]["Mailbox"],
         grace.ok("Mailbox/get", json!({}))["state"]
     );
+}
+
+#[test]
+fn a_guests_subscription_survives_the_guests_restore_and_the_owners_rename() {
+    let mut server = Server::start();
+    let backups = server.node.path("run/backups");
+    server.node.restart_adding(&format!("[backup]\nto = {backups:?}"));
+    let mut ada = server.ada();
+    let id = ada.import("Subject: a\n\nx\n", 1);
+    // An entry for Grace alone would end with her deletion.
+    server.node.roost(&["acl", "set", ADA, "INBOX", "authenticated", "lr"]).ok();
+    let inbox = ada.mailbox_id("INBOX");
+    assert_eq!(guest(&server, &ada).update("Mailbox", &inbox, json!({ "isSubscribed": true })), "");
+
+    server.node.roost(&["backup", "create", GRACE]).ok();
+    server.node.roost(&["account", "delete", GRACE, "--yes"]).ok();
+    server.node.roost(&["restore", GRACE]).ok();
+
+    let lovelace = "lovelace@example.org";
+    server.node.roost(&["account", "rename", ADA, lovelace]).ok();
+    server.node.set_users(format!("{lovelace}:{{PLAIN}}secret\n{GRACE}:{{PLAIN}}hopper\n"));
+    let renamed = Jmap::login(server.address, lovelace, "secret", TIMEOUT).unwrap();
+    let mut grace = guest(&server, &renamed);
+    eventually("the subscription follows", || (grace.mailbox("INBOX")["isSubscribed"] == true).then_some(()));
+
+    let mut own = server.grace();
+    let create = json!({ "c": { "id": id, "mailboxIds": { own.mailbox_id("INBOX"): true } } });
+    own.ok("Email/copy", json!({ "fromAccountId": renamed.account, "create": create }));
+    assert_eq!(server.node.inbox_subjects(GRACE), ["a"]);
+}
+
+#[test]
+fn a_guest_subscribes_and_copies_through_a_third_node_and_the_other_site_shows_both() {
+    let demo = Demo::start(&[]);
+    let login = |node: (usize, usize), user: usize| {
+        let (name, password) = demo.login(user);
+        Jmap::login(text(&demo.field(node, "jmap")).parse().unwrap(), name, password, TIMEOUT)
+    };
+    let grant = ["--config", demo.config(0), "acl", "set", ADA, "INBOX", "authenticated", "lookup", "read"];
+    run(&grant, b"").ok();
+    demo.move_account(ADA, 1);
+    demo.move_account(GRACE, 2);
+
+    let third_node = (0, 2);
+    let shared = until_served(|| login(third_node, 0)).account;
+    let call = |node, method: &str, arguments: serde_json::Value| {
+        until_served(|| login(node, 1)?.call(method, arguments.clone()))
+    };
+    let subscribed = json!({ "accountId": shared, "filter": { "isSubscribed": true } });
+    assert_eq!(call(third_node, "Mailbox/query", subscribed.clone())["ids"], json!([]));
+
+    let mailbox = text(&call(third_node, "Mailbox/query", json!({ "accountId": shared }))["ids"][0]);
+    call(
+        third_node,
+        "Mailbox/set",
+        json!({ "accountId": shared, "update": { &mailbox: { "isSubscribed": true } } }),
+    );
+
+    let original = call(third_node, "Email/get", json!({ "accountId": shared }))["list"][0].take();
+    let inbox = text(&call(third_node, "Mailbox/query", json!({ "filter": { "role": "inbox" } }))["ids"][0]);
+    let create = json!({ "c": { "id": original["id"], "mailboxIds": { inbox: true } } });
+    let copied = call(third_node, "Email/copy", json!({ "fromAccountId": shared, "create": create }));
+
+    let other_site = (1, 0);
+    let copy = eventually("site b has the copy", || {
+        call(other_site, "Email/get", json!({ "ids": [copied["created"]["c"]["id"]] }))["list"]
+            .get(0)
+            .cloned()
+    });
+    assert_eq!((&copy["subject"], &copy["size"]), (&original["subject"], &original["size"]));
+    assert_eq!(call(other_site, "Mailbox/query", subscribed)["ids"], json!([mailbox]));
 }

@@ -26,7 +26,7 @@ pub use backend::auth::{
 };
 pub use backend::delivery::{DeliveryReply, DeliveryRequest, Envelope, RecipientId, RecipientRefused};
 pub use backend::read::{Read, ReadFailed, ReadReply};
-pub use backend::shared::{GuestLogin, SharedRequest, SharedSession, SharedSessionError};
+pub use backend::shared::{GuestLogin, SharedRequest, SharedRole, SharedSession, SharedSessionError};
 pub use backend::spool::{SpoolFailed, SpoolRequest};
 pub use backend::{BackendReply, BackendRequest, LockRefused};
 use export::SessionExport;

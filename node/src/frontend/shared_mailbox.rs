@@ -16,7 +16,7 @@ use auth::UserRecord;
 use bytes::Bytes;
 use model::rights::AclPrincipal;
 use rpc::relay::{Login, RelayOpen, SharedLogin};
-use session::{BackendReply, LoginFailed, SharedSession, SharedSessionError, Ticket};
+use session::{BackendReply, LoginFailed, SharedRole, SharedSession, SharedSessionError, Ticket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf};
 use tokio::sync::{Mutex, mpsc};
 
@@ -37,9 +37,9 @@ pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// User database fields that hold a user's comma-separated groups, as in Dovecot.
 const GROUPS: [&str; 2] = ["acl_groups", "userdb_acl_groups"];
 
-/// One session's shared-mailbox sessions, keyed by the target account's user and by whether they only watch.
+/// One session's shared-mailbox sessions, keyed by the target account's user and by their role.
 #[derive(Default)]
-pub struct SharedSessionLinks(BTreeMap<(Arc<str>, bool), SharedSessionLink>);
+pub struct SharedSessionLinks(BTreeMap<(Arc<str>, SharedRole), SharedSessionLink>);
 
 struct SharedSessionLink {
     input: mpsc::Sender<Bytes>,
@@ -51,10 +51,10 @@ impl Backend {
     pub(crate) async fn handle_shared(
         &mut self,
         ticket: Ticket,
-        visit: SharedSession,
-        watches: bool,
+        role: SharedRole,
+        operation: SharedSession,
     ) -> Option<BackendFuture> {
-        match visit {
+        match operation {
             SharedSession::Begin { user, root, condstore, qresync, modes, subscribed } => {
                 let visitor = SharedLogin {
                     user: String::new(),
@@ -69,11 +69,11 @@ impl Backend {
                 let open = self.open_request(user.to_string(), Login::Visitor(visitor), Bytes::new());
                 let open = RelayOpen { moves: false, ..open };
                 let visiting = SharedSessionLink::begin(Arc::clone(&self.services), self.acting(), open);
-                self.shared_sessions.0.insert((user, watches), visiting);
+                self.shared_sessions.0.insert((user, role), visiting);
                 None
             }
             SharedSession::Send { user, octets } => {
-                let key = (user, watches);
+                let key = (user, role);
                 let visiting = self.shared_sessions.0.get(&key)?;
                 // If the session has ended, the next `Listen` reports it.
                 if tokio::time::timeout(SEND_TIMEOUT, visiting.input.send(octets)).await.is_err() {
@@ -83,7 +83,7 @@ impl Backend {
             }
             SharedSession::Listen { user } => {
                 let received =
-                    self.shared_sessions.0.get(&(user, watches)).map(|visiting| Arc::clone(&visiting.output));
+                    self.shared_sessions.0.get(&(user, role)).map(|visiting| Arc::clone(&visiting.output));
                 Some(Box::pin(async move {
                     let ended =
                         || Err(SharedSessionError::Broken("the shared-mailbox session has ended".into()));
@@ -95,7 +95,7 @@ impl Backend {
                 }))
             }
             SharedSession::End { user } => {
-                self.shared_sessions.0.remove(&(user, watches));
+                self.shared_sessions.0.remove(&(user, role));
                 None
             }
         }

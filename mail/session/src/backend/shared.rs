@@ -7,17 +7,33 @@ use bytes::Bytes;
 use model::MailboxName;
 use model::rights::AclPrincipal;
 
+use super::BackendRequest;
 use crate::imap;
 
 /// A request that reaches another user's account. Only [`SharedSession::Listen`] has a reply.
 #[derive(Debug)]
 pub enum SharedRequest {
     /// Drive a shared-mailbox session.
-    Visit(SharedSession),
-    /// Like `Visit`, for a separate session that only reports events for NOTIFY.
-    Watch(SharedSession),
+    Session(SharedRole, SharedSession),
     /// Notify user `to` of gaining (`on`) or losing access to a mailbox of this account.
     Announce { mailbox: MailboxName, to: String, on: bool },
+}
+
+/// What a shared-mailbox session is used for. A client has at most one for each role in each account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SharedRole {
+    /// Runs commands on mailboxes, and holds the selection.
+    Visit,
+    /// Runs one LIST.
+    List,
+    /// Reports events for NOTIFY.
+    Watch,
+}
+
+impl SharedRole {
+    pub(crate) fn request(self, operation: SharedSession) -> BackendRequest {
+        BackendRequest::Shared(SharedRequest::Session(self, operation))
+    }
 }
 
 /// An operation on a shared-mailbox session: a second IMAP session, in another user's account, that the

@@ -305,6 +305,21 @@ fn list_stops_waiting_for_an_unresponsive_account() {
 }
 
 #[test]
+fn a_list_that_times_out_leaves_the_selected_shared_mailbox_usable() {
+    let mut world = shared_by_bob("lr");
+    check_in(&mut world, "C: a SUBSCRIBE shared/bob@example.org/Plans\nS: a OK Subscribed");
+    check_in(&mut world, &format!("C: b SELECT shared/bob@example.org/Plans\n{SELECTED}S: b OK ..."));
+
+    world.others.silent = true;
+    check_in(&mut world, "C: c LIST (SUBSCRIBED) \"\" *");
+    world.advance(std::time::Duration::from_secs(5));
+    check_in(&mut world, "S: * LIST (\\Subscribed) ...\nS: c OK List completed");
+
+    world.others.silent = false;
+    check_in(&mut world, "C: d FETCH 1 UID\nS: * 1 FETCH (UID 1)\nS: d OK Fetch completed");
+}
+
+#[test]
 fn a_selected_shared_mailbox_can_be_deleted() {
     let mut world = shared_by_bob("lrx");
     check_in(

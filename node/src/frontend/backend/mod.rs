@@ -299,8 +299,7 @@ impl Backend {
 
     async fn submit_shared(&mut self, ticket: Ticket, request: SharedRequest) -> Option<BackendFuture> {
         match request {
-            SharedRequest::Visit(visit) => self.handle_shared(ticket, visit, false).await,
-            SharedRequest::Watch(visit) => self.handle_shared(ticket, visit, true).await,
+            SharedRequest::Session(role, operation) => self.handle_shared(ticket, role, operation).await,
             SharedRequest::Announce { mailbox, to, on } => {
                 // A guest may administer a mailbox, but cannot announce it on the owner's behalf.
                 if let (Some(joined), None) = (&self.joined, &self.guest) {

@@ -236,3 +236,24 @@ fn a_public_namespace_is_restored_with_its_mail_and_rights() {
     assert_eq!(count(&mut ada, "Public/News"), 1);
     assert!(login(&node, ALAN).try_request("EXAMINE Public/News").is_err());
 }
+
+#[test]
+fn list_shows_the_present_subscriptions_while_a_shared_mailbox_is_selected() {
+    let node = Node::start();
+    add_users(&node);
+    node.roost(&["mailbox", "create", GRACE, "Plans"]).ok();
+    for mailbox in ["INBOX", "Plans"] {
+        node.roost(&["acl", "set", GRACE, mailbox, "authenticated", "lr"]).ok();
+    }
+    let mut ada = login(&node, ADA);
+    ada.request(&format!("SUBSCRIBE shared/{GRACE}/INBOX"));
+    ada.request(&format!("SELECT shared/{GRACE}/INBOX"));
+
+    ada.request(&format!("SUBSCRIBE shared/{GRACE}/Plans"));
+    ada.request(&format!("UNSUBSCRIBE shared/{GRACE}/INBOX"));
+    let listed = ada.request("LIST (SUBSCRIBED) \"\" shared/*");
+    assert!(listed.contains("/Plans") && !listed.contains("/INBOX"), "{listed}");
+
+    node.deliver_to(GRACE, "new");
+    assert!(ada.request("NOOP").contains("* 1 EXISTS"));
+}

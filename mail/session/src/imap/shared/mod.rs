@@ -8,19 +8,16 @@
 //!   except after STATUS (see `status`).
 //! - If that session breaks during a command that may have changed data, the outcome is unknown and the
 //!   client is disconnected (L-CM2).
-//! - LIST queries only the public accounts, those that share with the user, and those in the user's subscriptions.
 
 pub(super) mod copy;
 pub(super) mod guest;
+mod list;
 pub(super) mod relay;
 pub(super) mod status;
 pub(super) mod watch;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use account::access::PublicNamespace;
 pub(super) use account::access::SharedAccount;
 use bytes::{Bytes, BytesMut};
 use codec::imap::command::{AppendCommand, BadCommand, PartPosition, Select, StatusItem};
@@ -29,17 +26,12 @@ use codec::imap::{AppendDecision, Body, Code, Command, FetchItem, Frame, Tag, Wi
 use model::MailboxName;
 
 use super::append::AppendTotals;
-use super::list::PendingList;
 use super::search::modseq_in;
 use super::updates::UpdateMode;
-use super::{CloseReason, CommandState, Imap, Modes, StartResult, Step, TaggedReply, dispatch, no, ok};
-use crate::{BackendRequest, SharedRequest, SharedSession, SharedSessionError};
+use super::{CloseReason, CommandState, Imap, Modes, StartResult, Step, TaggedReply, dispatch, no};
+use crate::{SharedRole, SharedSession, SharedSessionError};
 use relay::{ResponseRelay, Tagged};
 
-/// Total time that a LIST waits for other accounts.
-const LIST_WAIT: Duration = Duration::from_secs(5);
-/// Maximum accounts that one LIST queries. Mailboxes of the rest are listed from the subscriptions.
-const LIST_HOSTS_MAX: usize = 1000;
 /// Maximum accounts that one search covers, or that NOTIFY watches.
 pub(super) const HOSTS_MAX: usize = 100;
 
@@ -78,11 +70,13 @@ pub(super) enum ForwardKind {
     /// One step of an ESEARCH.
     MultiSearch(Box<super::multi_search::MultiSearch>),
     /// One step of a LIST that queries several accounts in turn.
-    List {
-        rest: Vec<SharedAccount>,
-        listing: Box<PendingList>,
-        until: Instant,
-    },
+    List(list::ForwardedList),
+}
+
+impl ForwardKind {
+    fn role(&self) -> SharedRole {
+        if let Self::List(_) = self { SharedRole::List } else { SharedRole::Visit }
+    }
 }
 
 /// The mailboxes that a command operates on.
@@ -274,8 +268,9 @@ impl Imap {
     ) -> CommandState {
         let mut command = BytesMut::new();
         encode_command(&Command { tag: tag.clone(), body }, &mut command);
-        self.send_shared(&host, command.freeze());
-        self.read_shared(&host);
+        let send = SharedSession::Send { user: Arc::clone(&host.user), octets: command.freeze() };
+        self.out.request(kind.role().request(send));
+        self.listen(kind.role(), &host);
 
         CommandState::Forwarded(Box::new(ForwardedCommand {
             host,
@@ -319,28 +314,26 @@ impl Imap {
         if user.shared_selection.as_ref().is_some_and(|selection| selection.host == *host) {
             return;
         }
-        self.out.request(BackendRequest::Shared(SharedRequest::Visit(user.begin_at(host, Modes::default()))));
+        self.out.request(SharedRole::Visit.request(user.begin_at(host, Modes::default())));
     }
 
     pub(super) fn send_shared(&mut self, host: &SharedAccount, octets: Bytes) {
-        self.out.request(BackendRequest::Shared(SharedRequest::Visit(SharedSession::Send {
-            user: Arc::clone(&host.user),
-            octets,
-        })));
+        self.out
+            .request(SharedRole::Visit.request(SharedSession::Send { user: Arc::clone(&host.user), octets }));
     }
 
     pub(super) fn read_shared(&mut self, host: &SharedAccount) {
-        self.request(BackendRequest::Shared(SharedRequest::Visit(SharedSession::Listen {
-            user: Arc::clone(&host.user),
-        })));
+        self.listen(SharedRole::Visit, host);
+    }
+
+    fn listen(&mut self, role: SharedRole, host: &SharedAccount) {
+        self.request(role.request(SharedSession::Listen { user: Arc::clone(&host.user) }));
     }
 
     /// Closes the shared-mailbox session, unless it has a mailbox selected.
     pub(super) fn release_shared(&mut self, host: &SharedAccount) {
         if self.shared_selection().is_none_or(|selection| selection.host != *host) {
-            self.out.request(BackendRequest::Shared(SharedRequest::Visit(SharedSession::End {
-                user: Arc::clone(&host.user),
-            })));
+            self.out.request(SharedRole::Visit.request(SharedSession::End { user: Arc::clone(&host.user) }));
         }
     }
 
@@ -356,7 +349,7 @@ impl Imap {
         }
         let has_room = self.out.has_capacity(super::COMMAND_RESERVE);
         if has_room {
-            self.read_shared(&forwarded.host);
+            self.listen(forwarded.kind.role(), &forwarded.host);
         }
         self.suspend(tag, name, CommandState::Forwarded(forwarded));
         has_room
@@ -420,10 +413,7 @@ impl Imap {
                 return self.relay_tagged(tagged);
             }
             ForwardKind::MultiSearch(multi) => return self.host_searched(tag, &host, multi, tagged.is_ok()),
-            ForwardKind::List { rest, listing, until } => {
-                self.release_shared(&host);
-                return self.list_next(tag, rest, listing, until);
-            }
+            ForwardKind::List(list) => return self.host_listed(tag, &host, list),
             ForwardKind::Select(mailbox) => {
                 tagged.is_ok().then(|| Box::new(SharedSelection { host: host.clone(), mailbox }))
             }
@@ -478,6 +468,9 @@ impl Imap {
         if self.retry_status(tag, &mut kind) {
             return;
         }
+        if let ForwardKind::List(list) = kind {
+            return self.host_not_listed(tag, &host, list);
+        }
         if self.shared_selection().is_some_and(|selection| selection.host == host) {
             let text = "The selected mailbox is out of reach, please connect again";
             return self.bye(Some(&Code::Unavailable), text, CloseReason::Failed(format!("visit: {why}")));
@@ -486,10 +479,6 @@ impl Imap {
         self.release_shared(&host);
         let is_target = self.tally.command == "APPEND";
         match kind {
-            ForwardKind::List { rest, listing, until } => {
-                self.list_known(&[host], &listing);
-                self.list_next(tag, rest, listing, until);
-            }
             ForwardKind::MultiSearch(multi) => {
                 self.host_searched(tag, &host, multi, *why == SharedSessionError::NoSuchUser)
             }
@@ -500,6 +489,7 @@ impl Imap {
             | ForwardKind::Append(_)
             | ForwardKind::Poll
             | ForwardKind::Status(_)
+            | ForwardKind::List(_)
             | ForwardKind::Select(_)
             | ForwardKind::Deselect
             | ForwardKind::Idle => {
@@ -509,7 +499,7 @@ impl Imap {
     }
 }
 
-/// Forwarding of APPEND and LIST.
+/// Forwarding of APPEND.
 impl Imap {
     /// Returns the account to forward an APPEND or REPLACE to, or `None` if this session runs it. REPLACE
     /// runs in the account of the selected mailbox.
@@ -648,92 +638,6 @@ impl Imap {
         if is_selected && !self.ended {
             self.bye(None, "Half a message was sent", CloseReason::Misbehaved(why));
         }
-    }
-
-    /// The other accounts that LIST shows: those that share with the user or are in the subscriptions, and the public ones.
-    pub(super) fn hosts(&self) -> Vec<SharedAccount> {
-        let Some(sharing) = &self.options.sharing else { return Vec::new() };
-        let Some(user) = &self.user else { return Vec::new() };
-        if self.visitor.is_some() {
-            return Vec::new();
-        }
-
-        let sharers = user.snapshot.sharers.iter().map(|sharer| &**sharer);
-        let others =
-            sharers.chain(sharing.public.iter().map(String::as_str)).filter(|host| **host != user.name);
-        let public = sharing.namespaces.iter().map(|PublicNamespace { prefix, .. }| prefix.clone());
-        let roots: Vec<MailboxName> = others.filter_map(|host| sharing.root_of(host)).chain(public).collect();
-
-        let names = user.snapshot.subscriptions.iter().chain(&roots);
-        let all: BTreeSet<SharedAccount> = names.filter_map(|name| self.host_of(name)).collect();
-        all.into_iter().collect()
-    }
-
-    pub(super) fn list_shared(
-        &mut self,
-        tag: &Tag,
-        mut hosts: Vec<SharedAccount>,
-        listing: Box<PendingList>,
-    ) {
-        // Accounts are queried from the end. Those that the subscriptions could stand in for come last.
-        if hosts.len() > HOSTS_MAX
-            && let Some(user) = &self.user
-        {
-            let subscribed: BTreeSet<_> =
-                user.snapshot.subscriptions.iter().filter_map(|name| self.host_of(name)).collect();
-            hosts.sort_by_key(|host| !subscribed.contains(host));
-            let excess: Vec<_> = hosts.drain(..hosts.len().saturating_sub(LIST_HOSTS_MAX)).collect();
-            self.list_known(&excess, &listing);
-        }
-        self.list_next(tag, hosts, listing, self.now + LIST_WAIT);
-    }
-
-    /// The time at which a running LIST stops waiting for other accounts.
-    pub(super) fn list_deadline(&self) -> Option<Instant> {
-        let Some(CommandState::Forwarded(forwarded)) = self.running.as_deref().map(|running| &running.what)
-        else {
-            return None;
-        };
-        if let ForwardKind::List { until, .. } = &forwarded.kind { Some(*until) } else { None }
-    }
-
-    /// Completes a LIST that timed out. The remaining accounts are listed from the subscriptions.
-    pub(super) fn end_list(&mut self) {
-        self.waiting = None;
-        let Some(super::RunningCommand { tag, what: CommandState::Forwarded(forwarded), .. }) =
-            self.running.take().map(|running| *running)
-        else {
-            return;
-        };
-        let ForwardedCommand { host, relayed, kind, .. } = *forwarded;
-
-        if !relayed.is_between_responses() {
-            self.out.discard();
-            return self.end(CloseReason::Failed("shared LIST timed out mid-response".into()));
-        }
-
-        self.release_shared(&host);
-        if let ForwardKind::List { mut rest, listing, .. } = kind {
-            rest.push(host);
-            self.list_known(&rest, &listing);
-        }
-        self.finish(&tag, ok("List completed"), UpdateMode::Any);
-    }
-
-    /// Asks the next account for its mailboxes, or ends the LIST.
-    fn list_next(
-        &mut self,
-        tag: &Tag,
-        mut rest: Vec<SharedAccount>,
-        listing: Box<PendingList>,
-        until: Instant,
-    ) {
-        let Some(host) = rest.pop() else {
-            return self.finish(tag, ok("List completed"), UpdateMode::Any);
-        };
-        let body = Body::List(listing.command.clone());
-        let state = self.forward_as(tag, host, body, ForwardKind::List { rest, listing, until });
-        self.suspend(tag.clone(), "LIST", state);
     }
 }
 

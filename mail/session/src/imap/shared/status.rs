@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use codec::imap::{Body, Tag};
 
 use super::{ForwardKind, SharedAccount};
+use crate::SharedRole;
 use crate::imap::{CommandState, Imap, Modes};
-use crate::{BackendRequest, SharedRequest};
 
 /// How long one session is used. The user's groups are looked up only when it opens.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -51,7 +51,7 @@ impl Imap {
         self.end_spare();
         let Some(user) = &self.user else { return };
         let begin = user.begin_at(host, Modes::POLLING);
-        self.out.request(BackendRequest::Shared(SharedRequest::Visit(begin)));
+        self.out.request(SharedRole::Visit.request(begin));
     }
 
     pub(super) fn keep_spare(&mut self, status: ForwardedStatus) {

@@ -20,7 +20,7 @@ use super::{ForwardKind, HOSTS_MAX, SharedAccount};
 use crate::imap::boundary::Boundary;
 use crate::imap::filter::NameFilter;
 use crate::imap::{CommandState, Imap, Modes, StartResult, Step};
-use crate::{BackendReply, BackendRequest, SharedRequest, SharedSession, SharedSessionError, Ticket};
+use crate::{BackendReply, SharedRole, SharedSession, SharedSessionError, Ticket};
 
 /// Delay before a watcher that has ended is replaced.
 const RETRY: Duration = Duration::from_secs(2);
@@ -88,9 +88,7 @@ impl Imap {
 
     fn stop_watchers(&mut self) {
         for host in self.watchers().map(std::mem::take).unwrap_or_default().open.into_keys() {
-            self.out.request(BackendRequest::Shared(SharedRequest::Watch(SharedSession::End {
-                user: host.user,
-            })));
+            self.out.request(SharedRole::Watch.request(SharedSession::End { user: host.user }));
         }
     }
 
@@ -140,13 +138,12 @@ impl Imap {
         );
 
         for host in hosts.into_iter().take(HOSTS_MAX.saturating_sub(notify.watchers.open.len())) {
-            self.out.request(BackendRequest::Shared(SharedRequest::Watch(
-                self.user.as_ref()?.begin_at(&host, Modes::default()),
-            )));
-            self.out.request(BackendRequest::Shared(SharedRequest::Watch(SharedSession::Send {
+            self.out
+                .request(SharedRole::Watch.request(self.user.as_ref()?.begin_at(&host, Modes::default())));
+            self.out.request(SharedRole::Watch.request(SharedSession::Send {
                 user: Arc::clone(&host.user),
                 octets: command.clone().freeze(),
-            })));
+            }));
             self.watchers()?.open.insert(host, Watcher::default());
         }
         Some(())
@@ -200,7 +197,7 @@ impl Imap {
             }
 
             let listen = SharedSession::Listen { user: Arc::clone(&host.user) };
-            watcher.ticket = Some(self.out.request(BackendRequest::Shared(SharedRequest::Watch(listen))));
+            watcher.ticket = Some(self.out.request(SharedRole::Watch.request(listen)));
         }
     }
 

@@ -24,7 +24,7 @@ use nfs_compat::DiskFs;
 use session::imap::{Imap, Options};
 use session::{
     BackendReply, BackendRequest, CloseReason, Connection, Description, HandOver, Input, LoggedIn, Output,
-    Read, ReadFailed, Session, SharedRequest, SpoolRequest, Ticket, Timeouts,
+    Read, ReadFailed, Session, SharedRequest, SharedRole, SpoolRequest, Ticket, Timeouts,
 };
 use store::spool::{Incoming, Spool, Spooled};
 
@@ -329,7 +329,9 @@ impl World {
     ) -> Option<BackendReply> {
         self.requests.push(name_of(&backend_request));
         let answer = match backend_request {
-            BackendRequest::Shared(SharedRequest::Watch(_)) => panic!("watchers are tested on real nodes"),
+            BackendRequest::Shared(SharedRequest::Session(SharedRole::Watch, _)) => {
+                panic!("watchers are tested on real nodes")
+            }
             BackendRequest::Auth(request) => BackendReply::Auth(self.authenticate(ticket, request)?),
             BackendRequest::Account(request) => {
                 let result = self.request(request);
@@ -343,8 +345,8 @@ impl World {
                 }
                 BackendReply::Read(self.read(read))
             }
-            BackendRequest::Shared(SharedRequest::Visit(visit)) => {
-                return self.shared_request(client, ticket, visit);
+            BackendRequest::Shared(SharedRequest::Session(role, visit)) => {
+                return self.shared_request(client, ticket, role, visit);
             }
             BackendRequest::Shared(SharedRequest::Announce { mailbox, to, on }) => {
                 self.others.announced.push((mailbox.to_string(), to, on));

@@ -9,7 +9,7 @@ use model::MailboxName;
 use model::rights::AclPrincipal;
 use session::imap::Imap;
 use session::{
-    BackendReply, GuestLogin, Input, LoggedIn, Session, SharedSession, SharedSessionError, Ticket,
+    BackendReply, GuestLogin, Input, LoggedIn, Session, SharedRole, SharedSession, SharedSessionError, Ticket,
 };
 
 use super::{NOW_UNIX_S, World, connection};
@@ -22,10 +22,10 @@ pub(crate) struct OtherAccounts {
     pub(crate) silent: bool,
     /// Announcements so far: the mailbox, the user, and whether the mailbox is visible to that user.
     pub(crate) announced: Vec<(String, String, bool)>,
-    /// Maps a local client and a target user to the client index in the target's world.
-    open: BTreeMap<(usize, String), usize>,
+    /// Maps a local client, a role and a target user to the client index in the target's world.
+    open: BTreeMap<(usize, SharedRole, String), usize>,
     /// The client that is waiting for output from a shared-mailbox session.
-    listening: Option<(usize, Ticket, String)>,
+    listening: Option<(usize, Ticket, SharedRole, String)>,
 }
 
 pub(super) fn sharing() -> Option<Arc<Sharing>> {
@@ -81,6 +81,7 @@ impl World {
         &mut self,
         client: usize,
         ticket: Ticket,
+        role: SharedRole,
         visit: SharedSession,
     ) -> Option<BackendReply> {
         match visit {
@@ -90,24 +91,24 @@ impl World {
                 let host = self.others.worlds.get_mut(&*user);
                 if let Some(host) = host.filter(|_| !self.others.unreachable.contains(&*user)) {
                     let there = host.add_guest(visitor);
-                    let before = self.others.open.insert((client, user.to_string()), there);
+                    let before = self.others.open.insert((client, role, user.to_string()), there);
                     assert_eq!(before, None, "one visit at a time to {user}");
                 }
                 None
             }
             SharedSession::Send { user, octets } => {
-                let there = self.others.open.get(&(client, user.to_string())).copied();
+                let there = self.others.open.get(&(client, role, user.to_string())).copied();
                 if let (Some(there), Some(host)) = (there, self.others.worlds.get_mut(&*user)) {
                     host.input(there, Input::Received(&octets));
                 }
                 None
             }
             SharedSession::Listen { user } => {
-                self.others.listening = Some((client, ticket, user.to_string()));
+                self.others.listening = Some((client, ticket, role, user.to_string()));
                 None
             }
             SharedSession::End { user } => {
-                if let Some(there) = self.others.open.remove(&(client, user.to_string()))
+                if let Some(there) = self.others.open.remove(&(client, role, user.to_string()))
                     && let Some(host) = self.others.worlds.get_mut(&*user)
                 {
                     host.input(there, Input::Received(&[]));
@@ -123,11 +124,11 @@ impl World {
         if self.others.silent {
             return false;
         }
-        let Some((_, ticket, user)) = self.others.listening.take_if(|(who, ..)| *who == client) else {
+        let Some((_, ticket, role, user)) = self.others.listening.take_if(|(who, ..)| *who == client) else {
             return false;
         };
         let unreachable = self.others.unreachable.contains(&user);
-        let open = self.others.open.get(&(client, user.clone())).copied();
+        let open = self.others.open.get(&(client, role, user.clone())).copied();
         let heard = match (self.others.worlds.get_mut(&user), open) {
             (None, _) => Err(SharedSessionError::NoSuchUser),
             (Some(_), None) => Err(SharedSessionError::NotStarted("cut off".into())),
@@ -135,7 +136,7 @@ impl World {
             (Some(host), Some(there)) => {
                 let received = std::mem::take(&mut host.clients[there].received);
                 if received.is_empty() && host.clients[there].closed.is_none() {
-                    self.others.listening = Some((client, ticket, user));
+                    self.others.listening = Some((client, ticket, role, user));
                     return false;
                 }
                 if received.is_empty() {

@@ -149,6 +149,11 @@ fn an_idle_client_is_notified_of_mail_delivered_at_the_peer_site() {
 #[test]
 fn partitioned_sites_both_accept_mail_and_converge_afterwards() {
     let demo = Demo::start(&[]);
+    // An owner that takes over during the partition skips UIDs, so the balancer must have no choice.
+    for node in ["1", "2"] {
+        demo.roost(A1, &["cluster", "drain", "--json", node]);
+    }
+    demo.move_account(ADA, 3);
     demo.converge(ADA, 1);
     demo.cut_link();
     for number in 0..3 {

@@ -160,11 +160,12 @@ impl ChangeLog {
 
     /// The removal and the return of an entry whose flags change become one row.
     pub(crate) fn push(&mut self, mut row: Row) {
+        // A peer's batch can start the log and make more changes at one mod-sequence. The start's mark must include them.
+        self.has_unmarked_rows = true;
         if row.modseq <= self.begins {
             return;
         }
         row.modseq = row.modseq.max(self.last());
-        self.has_unmarked_rows = true;
 
         let Some(chunk) = self.chunks.last_mut() else { return self.chunks.push(Arc::new(vec![row])) };
         let is_return =

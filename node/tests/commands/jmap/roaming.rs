@@ -12,7 +12,7 @@ use testkit::client::jmap::Jmap;
 use testkit::client::jmap_cache::JmapCache;
 
 use super::{Calls, Server, text};
-use crate::fixtures::node::{TIMEOUT, eventually};
+use crate::fixtures::node::{ADA, TIMEOUT, eventually};
 use crate::fixtures::pair::{addresses, pki, site_config};
 use crate::setup::demo::Demo;
 
@@ -24,12 +24,17 @@ struct Sites {
 }
 
 impl Sites {
-    fn start() -> Self {
+    /// No account has used JMAP yet.
+    fn without_logs() -> Self {
         let pki = pki(&["a", "b"]);
         let addresses = addresses::<2>();
         let all = [0, 1].map(|own| Server::start_with(site_config(pki.path(), own, &addresses, ("", ""))));
         all.iter().for_each(|site| site.node.wait_for_peers(true));
-        let sites = Self { all, _pki: pki };
+        Self { all, _pki: pki }
+    }
+
+    fn start() -> Self {
+        let sites = Self::without_logs();
 
         // Both sites may start their logs at once. A state is portable from the first change that both have logged.
         sites.converge();
@@ -160,6 +165,26 @@ fn an_email_that_came_and_went_at_the_other_site_is_reported_as_destroyed() {
     let changes =
         eventually("site a catches up", || at_a.call("Email/changes", json!({ "sinceState": state })).ok());
     assert_eq!(changes["destroyed"], json!([id]));
+}
+
+/// A site also gets both at once when it is restored from before the account's first request.
+#[test]
+fn a_change_that_reaches_a_site_together_with_the_start_of_the_log_is_not_omitted() {
+    let sites = Sites::without_logs();
+    let [a, b] = &sites.all;
+    a.node.save(ADA, "INBOX", "Subject: old\n\nx\n");
+    eventually("site b has the message", || (b.node.count_in("INBOX") == 1).then_some(()));
+    b.node.roost(&["replication", "pause", "a"]).ok();
+
+    let mut cache = JmapCache::default();
+    sync_and_verify(&mut cache, &mut b.ada(), 8);
+    assert_eq!(cache.emails().count(), 1);
+    b.node.roost(&["expunge", ADA, "uid", "1:*"]).ok();
+
+    b.node.roost(&["replication", "resume", "a"]).ok();
+    eventually("site a has the expunge", || (a.node.count_in("INBOX") == 0).then_some(()));
+    sync_and_verify(&mut cache, &mut a.ada(), 8);
+    assert_eq!(cache.emails().count(), 0);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::cargo;
-use crate::runner::{self, Limits, Report};
+use crate::runner::{self, Limits, Report, Selection};
 use crate::unpacked::{self, CYRUS};
 
 /// Environment variable that names an existing binary to use instead of building one.
@@ -50,7 +50,7 @@ pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {
 
 /// Runs the timed tests one at a time, prints their times, and fails if one reaches its limit.
 pub(crate) fn time_limits(root: &Path) -> Result<()> {
-    let tests = runner::build_tests(root)?;
+    let tests = runner::build_tests(root, &Selection::All)?;
     let mut jobs = Vec::new();
     for prefix in TIMED {
         let before = jobs.len();

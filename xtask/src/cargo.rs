@@ -1,7 +1,7 @@
 //! Runs cargo, and locates what it builds.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
@@ -39,4 +39,12 @@ pub(crate) fn run(directory: &Path, arguments: &[&str]) -> Result<()> {
     let status = command(directory, arguments).status().context("cannot run cargo")?;
     ensure!(status.success(), "`cargo {}` failed ({status})", arguments.join(" "));
     Ok(())
+}
+
+/// Runs cargo, and returns its standard output.
+pub(crate) fn output(directory: &Path, arguments: &[&str]) -> Result<String> {
+    let output =
+        command(directory, arguments).stderr(Stdio::inherit()).output().context("cannot run cargo")?;
+    ensure!(output.status.success(), "`cargo {}` failed ({})", arguments.join(" "), output.status);
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

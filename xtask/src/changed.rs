@@ -1,28 +1,17 @@
 //! Finds the packages that work in progress can affect, for `cargo xtask ci --changed`.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{Context, Result};
-use serde_json::Value;
+use anyhow::Result;
 
-use crate::cargo;
 use crate::release::git;
+use crate::workspace::{self, Package, RUN_THE_SERVER, SERVER};
 
-const SERVER: &str = "roost";
-/// These packages run the server's binary without depending on its crate.
-const RUN_THE_SERVER: [&str; 3] = ["bench", "compat", "jepsen"];
 /// Files outside the packages that concern all of them.
 const SHARED: [&str; 3] = ["Cargo.toml", "Cargo.lock", ".cargo"];
 /// Directories outside the packages that the server's tests read.
 const READ_BY_TESTS: [&str; 2] = ["docs", "packaging"];
-
-struct Package {
-    name: String,
-    /// Relative to the workspace.
-    directory: PathBuf,
-    dependencies: Vec<String>,
-}
 
 /// The packages with files that differ from `base`, and their dependents. The default is the point where the branch
 /// left its upstream, or else the last commit.
@@ -35,24 +24,7 @@ pub(crate) fn packages(root: &Path, base: Option<&str>) -> Result<BTreeSet<Strin
     let new = git(root, &["ls-files", "--others", "--exclude-standard", "-z"])?;
 
     let files: Vec<&Path> = edited.split('\0').chain(new.split('\0')).map(Path::new).collect();
-    Ok(affected(&workspace(root)?, &files))
-}
-
-fn workspace(root: &Path) -> Result<Vec<Package>> {
-    let output = cargo::command(root, &["metadata", "--no-deps", "--format-version", "1"]).output()?;
-    let metadata: Value = serde_json::from_slice(&output.stdout).context("cargo metadata failed")?;
-
-    let name = |value: &Value| value["name"].as_str().map(str::to_owned);
-    let package = |value: &Value| {
-        let manifest = Path::new(value["manifest_path"].as_str()?);
-        Some(Package {
-            name: name(value)?,
-            directory: manifest.parent()?.strip_prefix(metadata["workspace_root"].as_str()?).ok()?.to_owned(),
-            dependencies: value["dependencies"].as_array()?.iter().filter_map(name).collect(),
-        })
-    };
-    let packages = metadata["packages"].as_array().and_then(|all| all.iter().map(package).collect());
-    packages.context("cargo metadata has an unexpected form")
+    Ok(affected(&workspace::packages(root)?, &files))
 }
 
 fn affected(packages: &[Package], files: &[&Path]) -> BTreeSet<String> {
@@ -64,8 +36,7 @@ fn affected(packages: &[Package], files: &[&Path]) -> BTreeSet<String> {
     let mut waiting: Vec<&Package> = Vec::new();
     let mut only_tested = Vec::new();
     for file in files {
-        let around = packages.iter().filter(|package| file.starts_with(&package.directory));
-        match around.max_by_key(|package| package.directory.components().count()) {
+        match workspace::package_of(packages, file) {
             Some(package) if file.starts_with(package.directory.join("tests")) => {
                 only_tested.push(package.name.clone())
             }
@@ -97,12 +68,12 @@ mod tests {
 
     #[test]
     fn a_change_selects_its_package_and_the_dependents() {
-        let packages = workspace(&crate::root()).unwrap();
+        let packages = workspace::packages(&crate::root()).unwrap();
         let selected = |file: &str| Vec::from_iter(affected(&packages, &[Path::new(file)]));
 
         assert_eq!(
             selected("config/import/src/lib.rs"),
-            ["bench", "compat", "config-import", "jepsen", "roost"]
+            ["bench", "compat", "config-import", "features", "jepsen", "roost"]
         );
         assert_eq!(selected("rpc/tests/suite/main.rs"), ["rpc"]);
         assert_eq!(selected("docs/setup/cluster.md"), ["roost"]);

@@ -5,8 +5,10 @@ mod bench;
 mod cargo;
 mod changed;
 mod ci;
+mod cpu;
 mod dist;
 mod dovecot;
+mod features;
 mod layers;
 mod licences;
 mod links;
@@ -17,8 +19,11 @@ mod release;
 mod runner;
 mod seeds;
 mod soak;
+mod steps;
+mod test;
 mod tidy;
 mod unpacked;
+mod workspace;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -27,13 +32,16 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   ci                  Run the gate: formatting, lints, docs, tests with fixed seeds, the README's commands
   ci --changed [REV]  Run formatting, lints, and the tests of the changed crates and their dependents
-  test FILTER...      Run the tests whose names contain a filter, including those of the soak
+  test                Run the tests of the libraries, which need no server, root or Debian package
+  test FILTER...      Run the tests whose names contain a filter. PACKAGE/TARGET in it limits the build
+      --repeat N      Run each test N times, side by side
+      --gate          Leave out the tests that only the soak runs
   soak [--minutes N]  Run the long and the random tests with fresh seeds, for 30 minutes by default
   release COMMIT      Add a commit to the list of releases and record its fixtures
   bench               Compare Roost with Debian's Dovecot (see bench --help)
   bench time-limits   Run the tests that have time limits one at a time, and enforce the limits
   package             Build a .deb and a tarball in target/dist
-  tidy                Check sizes of files and functions, headers, and words that must not be committed
+  tidy                Check sizes of files and functions, headers, links, layers and the features of dependencies
   licences            Check that every dependency has a permissive licence
   readme              Run the commands in README.md
   packages            Install the Debian packages that the tests use, and unpack Dovecot 2.4 (as root)
@@ -47,7 +55,7 @@ fn main() -> ExitCode {
         ["ci"] => ci::run(&root),
         ["ci", "--changed"] => ci::run_changed(&root, None),
         ["ci", "--changed", base] => ci::run_changed(&root, Some(base)),
-        ["test", filters @ ..] if !filters.is_empty() => ci::run_matching(&root, filters),
+        ["test", arguments @ ..] => test::run(&root, arguments),
         ["soak"] => soak::run(&root, testkit::SOAK_MINUTES),
         ["soak", "--minutes", minutes] => {
             soak::minutes(minutes).and_then(|minutes| soak::run(&root, minutes))

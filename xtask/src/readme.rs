@@ -28,9 +28,10 @@ pub(crate) fn run(root: &Path) -> Result<()> {
         testkit::skip(&format!("{missing} is not installed"));
         return Ok(());
     }
-    // The gate's test build has made the server. `cargo run` would compile it again, with fewer crate features.
+
+    crate::cargo::run(root, &["build"])?;
     let server = crate::cargo::target_directory(root).join("debug/roost");
-    anyhow::ensure!(server.exists(), "{} does not exist; run `cargo build` first", server.display());
+
     let directory = std::env::temp_dir().join(format!("roost-readme-{}", std::process::id()));
     let ours = |text: &str| {
         text.replace(DEMO_DIR, &directory.display().to_string())

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::runner::{self, Job, Lane, Limits, Report};
+use crate::runner::{self, Job, Lane, Limits, Report, Selection};
 use crate::{ci, release, seeds};
 
 const MINUTES_MAX: u64 = 7 * 24 * 60;
@@ -44,7 +44,7 @@ pub(crate) fn minutes(text: &str) -> Result<u64> {
 }
 
 pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
-    let mut tests = ci::prepare(root)?;
+    let mut tests = ci::with_packages(root, || runner::build_tests(root, &Selection::All))?;
     tests.retain(includes);
     crate::registries::install_if_possible(root);
     release::provide_previous(root, &mut tests)?;

@@ -5,18 +5,22 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
+use crate::workspace::{self, Package, TargetKind};
+
 /// A longer file should be split by subject.
 const FILE_LINES_MAX: usize = 800;
 /// A function should fit on one or two screens.
 const FUNCTION_LINES_MAX: usize = 100;
 
 pub(crate) fn run(root: &Path) -> Result<()> {
-    let mut complaints = Vec::new();
+    let mut complaints = crate::features::check(root)?;
+    let packages = workspace::packages(root)?;
     let files = tracked(root)?;
     for file in &files {
         let Ok(text) = std::fs::read_to_string(root.join(file)) else { continue };
         if file.ends_with(".rs") {
             check_rust(file, &text, &mut complaints);
+            check_tests_run(&packages, file, &text, &mut complaints);
             complaints.extend(crate::layers::check(file, &text));
         }
         check_words(file, &text, &mut complaints);
@@ -46,6 +50,18 @@ fn check_rust(file: &str, text: &str, complaints: &mut Vec<String>) {
         complaints.push(format!("{file}: no module header; add one that says what the module is"));
     }
     check_functions(file, text, complaints);
+}
+
+/// A test in a target with `test = false` would silently never run.
+fn check_tests_run(packages: &[Package], file: &str, text: &str, complaints: &mut Vec<String>) {
+    let Some(package) = workspace::package_of(packages, Path::new(file)) else { return };
+    let kind = if file.ends_with("/main.rs") { TargetKind::Binary } else { TargetKind::Library };
+
+    let is_source = Path::new(file).starts_with(package.directory.join("src"));
+    let is_untested = package.targets.iter().any(|target| target.kind == kind && !target.is_tested);
+    if is_source && is_untested && (text.contains("#[test]") || text.contains("#[tokio::test")) {
+        complaints.push(format!("{file}: its tests never run; remove `test = false` from its Cargo.toml"));
+    }
 }
 
 /// Checks function lengths. It relies on rustfmt's indentation: a function ends at the next closing brace in
@@ -120,6 +136,16 @@ mod tests {
         );
         assert_eq!(complaints.len(), 1);
         assert!(complaints[0].contains("f.rs:1: fn long"));
+    }
+
+    #[test]
+    fn a_test_in_a_target_without_tests_is_reported() {
+        let packages = workspace::packages(&crate::root()).unwrap();
+        let mut complaints = Vec::new();
+        for file in ["node/src/main.rs", "node/src/lib.rs", "node/tests/commands/main.rs"] {
+            check_tests_run(&packages, file, "#[test]", &mut complaints);
+        }
+        assert!(matches!(&complaints[..], [only] if only.starts_with("node/src/main.rs")), "{complaints:?}");
     }
 
     #[test]

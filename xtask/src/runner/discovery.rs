@@ -1,16 +1,14 @@
 //! Builds the workspace's test programs and lists their tests.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{Job, Lane};
+use super::{Job, Lane, Selection};
 use crate::cargo;
-
-/// `cargo test --no-run` would also build the examples that no test starts.
-const BUILD: &str = "build --workspace --profile test --tests --example lock_node";
+use crate::workspace::{self, Target};
 
 /// Name prefixes of the tests in each lane. The first match counts, and any other test is a server test.
 const LANES: [(&str, Lane); 26] = [
@@ -45,19 +43,25 @@ const LANES: [(&str, Lane); 26] = [
 /// These tests of `roost/commands` share one expensive set-up, so they run as one job in one process.
 const SHARED: (&str, [&str; 2]) = ("conflicts::rows", ["conflicts::mailboxes::", "conflicts::messages::"]);
 
-/// Builds all tests with the server and the examples that they start, and returns one job for each test.
-pub(crate) fn build_tests(root: &Path) -> Result<Vec<Job>> {
-    let arguments: Vec<&str> = BUILD.split(' ').chain(["--message-format=json-render-diagnostics"]).collect();
-    let built =
-        cargo::command(root, &arguments).stderr(Stdio::inherit()).output().context("cannot run cargo")?;
-    ensure!(built.status.success(), "the tests do not build; repeat: cargo {BUILD}");
-    let messages = String::from_utf8_lossy(&built.stdout);
-    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+/// The tests of this program run a second time, with sessions that move between nodes.
+const MOVED: &str = "session/imap";
+/// These are exempt, because they choose the moment of each move.
+const MOVE_BY_THEMSELVES: &str = "moves::";
+
+/// Builds the selected tests with the programs that they start, and returns one job for each test.
+pub(crate) fn build_tests(root: &Path, selection: &Selection<'_>) -> Result<Vec<Job>> {
     let mut jobs = Vec::new();
-    for program in messages.filter_map(|message| Program::from_message(&message)) {
-        jobs.extend(program.tests()?);
+    for build in selection.builds(&workspace::packages(root)?) {
+        let arguments = build.iter().map(String::as_str).chain(["--message-format=json-render-diagnostics"]);
+        let messages = cargo::output(root, &Vec::from_iter(arguments))?;
+
+        let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        for program in messages.filter_map(|message| Program::from_message(&message)) {
+            jobs.extend(program.tests()?);
+        }
     }
-    ensure!(!jobs.is_empty(), "cargo built no tests");
+    ensure!(!jobs.is_empty(), "no test program is selected; a test's name is PACKAGE/TARGET::PATH");
+
     jobs.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(jobs)
 }
@@ -77,12 +81,9 @@ impl Program {
         // The id ends in `#NAME@VERSION`, or in `#VERSION` if the package is named like its directory.
         let (_, fragment) = message["package_id"].as_str()?.rsplit_once('#')?;
         let package = fragment.split_once('@').map(|(name, _)| name).or(directory.file_name()?.to_str())?;
-        let target = match message["target"]["kind"][0].as_str()? {
-            "test" => message["target"]["name"].as_str()?,
-            kind => kind,
-        };
+        let target = Target::parse(&message["target"])?;
         Some(Self {
-            name: format!("{package}/{target}"),
+            name: format!("{package}/{}", target.label()),
             executable: executable.into(),
             directory: directory.to_owned(),
         })
@@ -99,6 +100,12 @@ impl Program {
         for test in single {
             let mut job = self.job(&test, std::slice::from_ref(&test));
             job.is_soak_only = ignored.contains(&test);
+
+            if self.name == MOVED && !test.starts_with(MOVE_BY_THEMSELVES) {
+                let mut moved = job.clone().with("ROOST_MOVE_SESSIONS", "1");
+                moved.name.push_str("::moved");
+                jobs.push(moved);
+            }
             jobs.push(job);
         }
         jobs.extend((!shared.is_empty()).then(|| self.job(shared_name, &shared)));

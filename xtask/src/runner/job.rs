@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::cpu::Usage;
+
 const POLL_MAX: Duration = Duration::from_millis(100);
 
 /// The kind of load that a job causes. Each lane has its own limit on concurrent jobs.
@@ -46,6 +48,8 @@ pub(crate) struct Outcome {
     pub(crate) job: Job,
     pub(crate) passed: bool,
     pub(crate) took: Duration,
+    /// With that of the servers and commands that the job has waited for.
+    pub(crate) cpu: Duration,
     /// Standard output and standard error.
     pub(crate) output: String,
 }
@@ -105,16 +109,19 @@ impl Job {
     /// Runs the job. Its output goes through the file `log`, because a leaked server would keep a pipe open.
     pub(super) fn run(self, log: &Path, timeout: Duration) -> Outcome {
         let start = Instant::now();
-        let result = self.wait(log, timeout);
+        let mut cpu = Duration::ZERO;
+        let result = self.wait(log, timeout, &mut cpu);
+
         let mut output = String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned();
         let _ = fs::remove_file(log);
         if let Err(error) = &result {
             output.push_str(&format!("\n{error:#}\n"));
         }
-        Outcome { job: self, passed: result.is_ok(), took: start.elapsed(), output }
+        Outcome { job: self, passed: result.is_ok(), took: start.elapsed(), cpu, output }
     }
 
-    fn wait(&self, log: &Path, timeout: Duration) -> Result<()> {
+    /// Keeps `cpu` up to date, so that it is known after a failure too.
+    fn wait(&self, log: &Path, timeout: Duration, cpu: &mut Duration) -> Result<()> {
         let log = File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
         let niceness = match self.lane {
             // Higher priority than the simulations, which can fill every processor at the end of a run.
@@ -130,7 +137,10 @@ impl Job {
         command.envs(&self.environment).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let (mut child, start) = (command.spawn().context("cannot run nice")?, Instant::now());
         loop {
-            if let Some(status) = child.try_wait()? {
+            let usage = Usage::of(child.id())?;
+            *cpu = usage.cpu;
+            if usage.has_exited {
+                let status = child.wait()?;
                 ensure!(status.success(), "ended with {status}");
                 return Ok(());
             }

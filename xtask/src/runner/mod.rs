@@ -1,15 +1,17 @@
 //! Runs tests and checks side by side, each in a process of its own.
 //!
-//! Server tests mostly wait, and simulations and lints only compute. The runner overlaps the two kinds, which
+//! Server tests mostly wait, and simulations only compute. The runner overlaps the two kinds, which
 //! `cargo test` cannot do. It needs no tool beyond the Rust toolchain.
 //!
 //! Invariants
 //! - Work that only computes runs at a low priority, so that it does not delay a server's lease renewals.
 //! - A failed test is never retried.
 
+mod costs;
 mod discovery;
 mod job;
 mod report;
+mod selection;
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -22,6 +24,7 @@ use anyhow::{Context, Result};
 pub(crate) use discovery::build_tests;
 pub(crate) use job::{Job, Lane, Outcome};
 pub(crate) use report::Report;
+pub(crate) use selection::Selection;
 
 /// How much runs at once, and for how long.
 #[derive(Clone, Copy)]
@@ -144,6 +147,13 @@ mod tests {
         for other in [Lane::Cargo, Lane::Compute, Lane::Server, Lane::Cluster, Lane::Alone] {
             assert!(!limits.admits(Lane::Alone, &[other]) && !limits.admits(other, &[Lane::Alone]));
         }
+    }
+
+    #[test]
+    fn the_cpu_time_of_a_job_includes_its_children() {
+        // The kernel kills the subshell after a second of CPU time.
+        let (report, _) = run_jobs(vec![script("(ulimit -t 1; while :; do :; done); false")], Limits::gate());
+        assert!(report.failures().next().unwrap().cpu >= Duration::from_millis(100));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 
 use super::Outcome;
+use super::costs::Costs;
 
 /// A passed job is listed only if it takes at least this long.
 const SHOWN_FROM: Duration = Duration::from_secs(2);
@@ -19,18 +20,22 @@ pub(crate) struct Report {
     /// The names of skipped tests, by reason.
     skips: BTreeMap<String, BTreeSet<String>>,
     failures: Vec<Outcome>,
+    pub(crate) costs: Costs,
 }
 
 impl Report {
     pub(crate) fn add(&mut self, outcome: Outcome) {
-        let (name, seconds) = (&outcome.job.name, outcome.took.as_secs_f64());
+        self.costs.add(&outcome);
+
+        let name = &outcome.job.name;
+        let times = format!("{:6.1} s, CPU {:5.1} s", outcome.took.as_secs_f64(), outcome.cpu.as_secs_f64());
         if !outcome.passed {
-            println!("FAIL {seconds:6.1} s  {name}\n{}", outcome.output);
+            println!("FAIL {times}  {name}\n{}", outcome.output);
             self.failures.push(outcome);
             return;
         }
         if outcome.took >= SHOWN_FROM {
-            println!("ok   {seconds:6.1} s  {name}");
+            println!("ok   {times}  {name}");
         }
         let reasons: Vec<&str> =
             outcome.output.lines().filter_map(|line| line.strip_prefix(testkit::SKIPPED)).collect();

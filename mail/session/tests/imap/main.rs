@@ -29,5 +29,8 @@ mod sort;
 mod store;
 mod world;
 
-/// Sessions are not moved automatically. The tests in `moves` move them explicitly.
-const MOVES: bool = false;
+/// Whether each session moves to another node at every command boundary and during IDLE (L-CN3). The client must see
+/// no difference, so `cargo xtask` runs the transcripts both ways.
+fn sessions_move() -> bool {
+    std::env::var_os("ROOST_MOVE_SESSIONS").is_some()
+}

@@ -1,6 +1,6 @@
 //! Edge cases of moving an IMAP session to another node (L-CN3).
 //!
-//! Most coverage comes from `moved.rs`, which reruns the other transcripts with a move at every opportunity.
+//! Most coverage comes from the second run of the other transcripts, with a move at every opportunity.
 
 use account::api::FlagEdit;
 use proptest::prelude::*;

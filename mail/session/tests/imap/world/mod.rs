@@ -160,7 +160,7 @@ impl World {
             spool_full: false,
             spooled: Vec::new(),
             in_memory_max: 0,
-            moves: crate::MOVES,
+            moves: crate::sessions_move(),
             moved: 0,
             slow: false,
             requests: Vec::new(),

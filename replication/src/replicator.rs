@@ -30,6 +30,7 @@ use rpc::peer::{Channel, Channels};
 use rpc::replication::SiteHeartbeat;
 use rpc::tls::NodeTls;
 use store::spool::Incoming;
+use thread_safe::ThreadSafe;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::compare::scrub::ScrubSchedule;
@@ -75,6 +76,7 @@ const PAUSED_CONTENTS: &[u8] =
     b"`roost replication pause` made this file: nothing goes to that site or is taken from it.\n";
 
 /// This node's replication state for all peer sites.
+#[derive(ThreadSafe)]
 pub struct Replicator {
     pub(crate) own: SiteHeartbeat,
     pub(crate) slot: SiteId,

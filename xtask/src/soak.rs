@@ -60,7 +60,7 @@ pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
             let lint =
                 "clippy --workspace --lib --bins --examples --features roost/seeded-bugs -- -D warnings";
             jobs.push(Job::cargo(root, "clippy with planted bugs", lint));
-            // The comments have no examples to run, and looking for them takes too long for the gate.
+            // Looking for examples in all comments takes too long for the gate.
             jobs.push(Job::cargo(root, "doc tests", "test --workspace --doc"));
 
             // A soak of full length runs every job at least once. The shortest one still runs the last release.

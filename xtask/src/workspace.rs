@@ -77,7 +77,7 @@ impl Target {
     /// Returns `None` for an example or a build script.
     pub(crate) fn parse(value: &Value) -> Option<Self> {
         let kind = match value["kind"][0].as_str()? {
-            "lib" => TargetKind::Library,
+            "lib" | "proc-macro" => TargetKind::Library,
             "bin" => TargetKind::Binary,
             "test" => TargetKind::Test,
             _ => return None,

@@ -26,6 +26,7 @@ use std::time::Duration;
 use model::Epoch;
 use nfs_compat::Fs;
 use parking_lot::Mutex;
+use thread_safe::ThreadSafe;
 use tokio::sync::watch;
 
 use crate::clock::boottime;
@@ -171,6 +172,7 @@ struct SessionLease {
     lease: Lease,
 }
 
+#[derive(ThreadSafe)]
 struct Inner {
     voter: Arc<Voter>,
     /// The groups that store buckets. In a single-group site, this contains only group 0.

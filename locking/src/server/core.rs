@@ -13,6 +13,7 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
 use serde::de::DeserializeOwned;
+use thread_safe::ThreadSafe;
 
 use super::identity::MarkFile;
 use super::leader::{ProposalOrder, RenewalTracker};
@@ -43,6 +44,7 @@ pub(super) struct IncomingSnapshot {
 }
 
 /// The state of a running voter, shared by its tasks and handles.
+#[derive(ThreadSafe)]
 pub(crate) struct VoterCore {
     pub(crate) group: u16,
     pub(super) raft: Raft,

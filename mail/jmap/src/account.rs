@@ -15,6 +15,7 @@ use model::rights::{AclPrincipal, Right};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use thread_safe::ThreadSafe;
 
 use crate::index::{Index, ThreadTable};
 use crate::scope::Scope;
@@ -107,6 +108,7 @@ impl From<Value> for CallOutcome {
     }
 }
 
+#[derive(ThreadSafe)]
 pub struct Account {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) options: Arc<Options>,

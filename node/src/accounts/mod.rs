@@ -51,6 +51,7 @@ use replication::standby::Standby;
 use store::dovecot::StoreKind;
 use store::format;
 use store::volume_io::NotRun;
+use thread_safe::ThreadSafe;
 use tokio::sync::{oneshot, watch};
 
 use crate::accounts::error::AccountError;
@@ -141,6 +142,7 @@ pub trait EpochSource: Send + Sync {
 }
 
 /// One account, open or about to be.
+#[derive(ThreadSafe)]
 pub struct Account {
     pub id: AccountId,
     /// The name that the id is derived from.

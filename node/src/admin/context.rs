@@ -5,12 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rpc::admin::{Events, ForwardContext, Input, InputError, Progress};
+use thread_safe::ThreadSafe;
 
 use super::{AdminError, wire};
 use crate::context::NodeContext;
 
 /// Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, ThreadSafe)]
 pub(crate) struct AdminContext {
     pub(crate) running: Arc<NodeContext>,
     caller: Arc<Caller>,

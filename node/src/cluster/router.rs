@@ -19,6 +19,7 @@ use model::ownership::OwnerNode;
 use parking_lot::Mutex;
 use rpc::peer::{Channel, Channels};
 use rpc::relay::{self, Declined, Pipe, RelayOpen, RelayOpenError};
+use thread_safe::ThreadSafe;
 use tokio::sync::watch;
 
 use crate::cluster::departures::{HandoverError, any_account};
@@ -153,7 +154,7 @@ pub enum RoutingError {
 }
 
 /// Looks up owners and connects to them. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, ThreadSafe)]
 pub struct Router {
     owners: Arc<dyn OwnershipMap>,
     /// `None` if the node has no peers.

@@ -18,6 +18,7 @@ use locking::Locking;
 use nfs_compat::Fs;
 use replication::replicator::Replicator;
 use rpc::tls::NodeTls;
+use thread_safe::ThreadSafe;
 
 use crate::frontend::key_files::KeyFiles;
 use crate::roster::store::RosterStore;
@@ -28,6 +29,7 @@ use crate::volume::monitor::VolumeMonitor;
 use report::Monitoring;
 
 /// The shared state of a running node.
+#[derive(ThreadSafe)]
 pub struct NodeContext {
     pub name: String,
     /// With the members and peer sites of the node's start. `roster` has the present ones.

@@ -23,6 +23,7 @@ use replication::standby::Standby;
 use rpc::relay::RelayOpen;
 use store::spool::{Incoming, Spool};
 use store::volume_io::{IoClass, NotRun, VolumeIo};
+use thread_safe::ThreadSafe;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use userdb::dict::DictUser;
@@ -42,6 +43,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::volume::io_pool::IoPool;
 
 /// Handles shared by all sessions.
+#[derive(ThreadSafe)]
 pub struct Services {
     pub auth: Arc<Authenticator>,
     pub registry: Arc<Registry>,

@@ -27,6 +27,7 @@ use std::time::{Duration, Instant};
 use model::user::UserName;
 use nfs_compat::Fs;
 use parking_lot::{Mutex, MutexGuard};
+use thread_safe::ThreadSafe;
 use tokio::sync::Semaphore;
 
 use crate::app_password::FetchPasswords;
@@ -238,6 +239,7 @@ pub type LoginHook = Box<
         + Sync,
 >;
 
+#[derive(ThreadSafe)]
 pub struct Authenticator {
     pub login_hook: Option<LoginHook>,
     users: Arc<UserResolver>,

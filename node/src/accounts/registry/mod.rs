@@ -18,6 +18,7 @@ use account::Limits;
 use futures::StreamExt as _;
 use model::AccountId;
 use parking_lot::Mutex;
+use thread_safe::ThreadSafe;
 use tokio::sync::oneshot;
 
 use super::error::AccountError;
@@ -34,6 +35,7 @@ const CLOSING_MAX: usize = 64;
 const RESTING_CLOSE_TIME: Duration = Duration::from_secs(1);
 
 /// All open accounts.
+#[derive(ThreadSafe)]
 pub struct Registry {
     pub(super) shared: Arc<RegistryContext>,
     pub(super) pool: Arc<Pool>,

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use crate::client::Options;
 use crate::server::{StartError, Voter};
 
@@ -17,29 +19,34 @@ pub struct Arbiter {
 
 impl Arbiter {
     /// Returns once the site has admitted this node and has a majority.
-    pub async fn start(options: Options) -> Result<Self, StartError> {
-        let options = options.into_voter_options();
-        let first = Voter::start(options.clone()).await?;
-        let shards = first.start_shards(&options).await;
-        if shards.is_err() {
-            first.shutdown().await;
-        }
+    pub fn start(options: Options) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let options = options.into_voter_options();
+            let first = Voter::start(options.clone()).await?;
+            let shards = first.start_shards(&options).await;
+            if shards.is_err() {
+                first.shutdown().await;
+            }
 
-        let voters: Vec<Voter> = std::iter::once(first).chain(shards?).collect();
-        voters.iter().for_each(Voter::decline_leadership);
-        Ok(Self { voters })
+            let voters: Vec<Voter> = std::iter::once(first).chain(shards?).collect();
+            voters.iter().for_each(Voter::decline_leadership);
+            Ok(Self { voters })
+        })
     }
 
     /// Votes until a voter stops permanently, and returns the reason.
-    pub async fn run(&self) -> String {
-        let stopped = futures::future::select_all(self.voters.iter().map(|voter| Box::pin(voter.stopped())));
-        let mut stopped = std::pin::pin!(stopped);
-        loop {
-            if let Ok((why, ..)) = tokio::time::timeout(STEP_DOWN_EVERY, &mut stopped).await {
-                return why;
+    pub fn run(&self) -> BoxFuture<'_, String> {
+        Box::pin(async move {
+            let stopped =
+                futures::future::select_all(self.voters.iter().map(|voter| Box::pin(voter.stopped())));
+            let mut stopped = std::pin::pin!(stopped);
+            loop {
+                if let Ok((why, ..)) = tokio::time::timeout(STEP_DOWN_EVERY, &mut stopped).await {
+                    return why;
+                }
+                futures::future::join_all(self.voters.iter().map(Voter::step_down)).await;
             }
-            futures::future::join_all(self.voters.iter().map(Voter::step_down)).await;
-        }
+        })
     }
 
     /// Whether a majority with a leader confirms this node's state.

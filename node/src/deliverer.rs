@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use account::Refused;
 use account::api::Append;
 use auth::UserRecord;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use model::ownership::OwnerNode;
 use model::user::account_id;
@@ -177,20 +178,22 @@ impl<'a> Deliverer<'a> {
     }
 
     /// Delivers one message to one recipient, wherever the account is.
-    pub async fn deliver(
-        &self,
-        session: &str,
+    pub fn deliver<'b>(
+        &'b self,
+        session: &'b str,
         record: UserRecord,
         append: Append,
         envelope: session::Envelope,
-    ) -> RecipientResult {
-        let Some(body) = append.messages.first().map(|message| Arc::clone(&message.body)) else {
-            return Ok(());
-        };
-        let (delivery, answered) = RecipientDelivery::new(record, append, envelope);
-        self.forward(session, &body, vec![delivery]).await;
-        // `forward` has already sent the result.
-        answered.await.unwrap_or_else(|_| Err(refused::lmtp(&Refused::Unknown)))
+    ) -> BoxFuture<'b, RecipientResult> {
+        Box::pin(async move {
+            let Some(body) = append.messages.first().map(|message| Arc::clone(&message.body)) else {
+                return Ok(());
+            };
+            let (delivery, answered) = RecipientDelivery::new(record, append, envelope);
+            self.forward(session, &body, vec![delivery]).await;
+            // `forward` has already sent the result.
+            answered.await.unwrap_or_else(|_| Err(refused::lmtp(&Refused::Unknown)))
+        })
     }
 
     /// Stores a message in a locally owned account, applying Sieve. [`Refused::NotOwner`] means that ownership

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use config::SiteRole;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use model::VersionVector;
 
@@ -49,27 +50,29 @@ pub enum PeerCopy {
 
 impl Replicator {
     /// Waits until every peer site has the operations in `offered`, and this site has all that each peer had by then.
-    pub async fn agree(
-        self: &Arc<Self>,
-        account: &Arc<dyn Replica>,
-        offered: &VersionVector,
+    pub fn agree<'a>(
+        self: &'a Arc<Self>,
+        account: &'a Arc<dyn Replica>,
+        offered: &'a VersionVector,
         until: Instant,
-    ) -> Agreement {
-        let peers = self.peers.iter().filter(|peer| peer.policy.sends(account.user()));
-        let each = peers.map(|peer| async move {
-            let mut progress = Agreement::Unanswered;
-            tokio::select! {
-                agreed = self.agree_with(peer, account, offered, &mut progress) => {
-                    agreed.map_or(Agreement::Skipped, |()| Agreement::Reached)
+    ) -> BoxFuture<'a, Agreement> {
+        Box::pin(async move {
+            let peers = self.peers.iter().filter(|peer| peer.policy.sends(account.user()));
+            let each = peers.map(|peer| async move {
+                let mut progress = Agreement::Unanswered;
+                tokio::select! {
+                    agreed = self.agree_with(peer, account, offered, &mut progress) => {
+                        agreed.map_or(Agreement::Skipped, |()| Agreement::Reached)
+                    }
+                    () = peer.wait_until_down() => Agreement::Skipped,
+                    () = tokio::time::sleep_until(until.into()) => progress,
                 }
-                () = peer.wait_until_down() => Agreement::Skipped,
-                () = tokio::time::sleep_until(until.into()) => progress,
+            });
+            match join_all(each).await.into_iter().max() {
+                Some(agreement) => agreement,
+                None => self.await_first_copy(account, until).await,
             }
-        });
-        match join_all(each).await.into_iter().max() {
-            Some(agreement) => agreement,
-            None => self.await_first_copy(account, until).await,
-        }
+        })
     }
 
     /// Whether [`Agreement::Reached`] means that no peer has more of this user's account.
@@ -84,29 +87,31 @@ impl Replicator {
     }
 
     /// The best copy at a reachable peer that may send all of it. `had` is this site's version before its loss.
-    pub async fn best_copy(
-        self: &Arc<Self>,
-        account: &Arc<dyn Replica>,
-        had: Option<&VersionVector>,
-    ) -> PeerCopy {
-        let mut best = PeerCopy::Absent;
-        for peer in &self.peers {
-            let policy = &peer.policy;
-            if policy.accepts(account.user())
-                && policy.allows_any_origin()
-                && policy.may(SiteRole::Bodies)
-                && let Ok(there) = probe_peer(self, peer, account, &VersionVector::default()).await
-                && there.seen.iter().next().is_some()
-            {
-                best = best.max(match had {
-                    _ if !there.pending_bodies.is_empty() => PeerCopy::Behind,
-                    Some(had) if there.seen.covers_all(had) => PeerCopy::Complete,
-                    Some(_) => PeerCopy::Behind,
-                    None => PeerCopy::Unproven,
-                });
+    pub fn best_copy<'a>(
+        self: &'a Arc<Self>,
+        account: &'a Arc<dyn Replica>,
+        had: Option<&'a VersionVector>,
+    ) -> BoxFuture<'a, PeerCopy> {
+        Box::pin(async move {
+            let mut best = PeerCopy::Absent;
+            for peer in &self.peers {
+                let policy = &peer.policy;
+                if policy.accepts(account.user())
+                    && policy.allows_any_origin()
+                    && policy.may(SiteRole::Bodies)
+                    && let Ok(there) = probe_peer(self, peer, account, &VersionVector::default()).await
+                    && there.seen.iter().next().is_some()
+                {
+                    best = best.max(match had {
+                        _ if !there.pending_bodies.is_empty() => PeerCopy::Behind,
+                        Some(had) if there.seen.covers_all(had) => PeerCopy::Complete,
+                        Some(_) => PeerCopy::Behind,
+                        None => PeerCopy::Unproven,
+                    });
+                }
             }
-        }
-        best
+            best
+        })
     }
 
     /// Waits for the peers that only send, and therefore cannot be asked what they have.

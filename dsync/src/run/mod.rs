@@ -22,6 +22,7 @@ use std::time::Duration;
 use account::Refused;
 use account::handle::AccountHandle;
 use account::snapshot::uidl::UidlFormat;
+use futures::future::BoxFuture;
 use model::removals::is_mass_removal;
 use model::{AccountId, MailboxName};
 use nfs_compat::Fs;
@@ -136,43 +137,45 @@ struct SyncRun<'a> {
 
 /// Plans the job and, unless it is a dry run, applies the plan. This node must own the account, and
 /// the caller must not start two runs for one account at once.
-pub async fn run(
-    job: &SyncJob,
-    account: &dyn AccountHandle,
-    environment: &SyncEnvironment,
-    progress: &watch::Sender<SyncProgress>,
-) -> Result<Report, SyncError> {
-    let mut run = SyncRun {
-        shared: environment.sharing.clone(),
-        job,
-        account,
-        source: Source::new(&job.origin, environment),
-        spooling: ImportSpool::new(Arc::clone(&environment.volume)),
-        progress,
-        failures: 0,
-        fatal: BTreeMap::new(),
-    };
-
-    let planned = loop {
-        let planned = match &job.restore {
-            Some(restore) => run.plan_restore(restore, environment).await,
-            None => run.plan().await,
+pub fn run<'a>(
+    job: &'a SyncJob,
+    account: &'a dyn AccountHandle,
+    environment: &'a SyncEnvironment,
+    progress: &'a watch::Sender<SyncProgress>,
+) -> BoxFuture<'a, Result<Report, SyncError>> {
+    Box::pin(async move {
+        let mut run = SyncRun {
+            shared: environment.sharing.clone(),
+            job,
+            account,
+            source: Source::new(&job.origin, environment),
+            spooling: ImportSpool::new(Arc::clone(&environment.volume)),
+            progress,
+            failures: 0,
+            fatal: BTreeMap::new(),
         };
-        match planned {
-            Ok(planned) => break planned,
-            Err(error) => run.back_off(error).await?,
+
+        let planned = loop {
+            let planned = match &job.restore {
+                Some(restore) => run.plan_restore(restore, environment).await,
+                None => run.plan().await,
+            };
+            match planned {
+                Ok(planned) => break planned,
+                Err(error) => run.back_off(error).await?,
+            }
+        };
+
+        let removals = planned.removals();
+        let messages = planned.messages;
+        if !job.is_dry && !job.may_remove_many && is_mass_removal(removals, messages) {
+            return Err(SyncError::MassRemoval { removals, messages });
         }
-    };
 
-    let removals = planned.removals();
-    let messages = planned.messages;
-    if !job.is_dry && !job.may_remove_many && is_mass_removal(removals, messages) {
-        return Err(SyncError::MassRemoval { removals, messages });
-    }
-
-    let report = if job.is_dry { planned.report() } else { run.apply(planned).await? };
-    run.source.close().await;
-    Ok(report)
+        let report = if job.is_dry { planned.report() } else { run.apply(planned).await? };
+        run.source.close().await;
+        Ok(report)
+    })
 }
 
 impl SyncRun<'_> {

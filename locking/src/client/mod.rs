@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use model::Epoch;
 use nfs_compat::Fs;
 use parking_lot::Mutex;
@@ -239,23 +240,25 @@ impl Locking {
     ///
     /// In a multi-node site, this returns once a majority is up. The `PeerHandler` in the options must be served in
     /// the meantime.
-    pub async fn start(options: Options) -> Result<Self, StartError> {
-        let weight = options.weight;
-        let frozen_read_max = options.frozen_read_max;
-        let leaders_rest = options.leaders_rest;
-        let voters = options.into_voter_options();
+    pub fn start(options: Options) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let weight = options.weight;
+            let frozen_read_max = options.frozen_read_max;
+            let leaders_rest = options.leaders_rest;
+            let voters = options.into_voter_options();
 
-        let voter = Arc::new(Voter::start(voters.clone()).await?);
-        match Self::start_on(&voter, &voters, weight, frozen_read_max).await {
-            Ok(locking) => {
-                locking.0.start_leader_balancing(leaders_rest);
-                Ok(locking)
+            let voter = Arc::new(Voter::start(voters.clone()).await?);
+            match Self::start_on(&voter, &voters, weight, frozen_read_max).await {
+                Ok(locking) => {
+                    locking.0.start_leader_balancing(leaders_rest);
+                    Ok(locking)
+                }
+                Err(error) => {
+                    voter.shutdown().await;
+                    Err(error)
+                }
             }
-            Err(error) => {
-                voter.shutdown().await;
-                Err(error)
-            }
-        }
+        })
     }
 
     async fn start_on(
@@ -378,33 +381,35 @@ impl Locking {
     }
 
     /// Applies a membership [`MemberChange`]. May be called on any node.
-    pub async fn change(&self, change: MemberChange) -> Result<(), ChangeError> {
-        let first = &self.0.voter;
-        match &change {
-            MemberChange::Dead { .. } | MemberChange::Drain { .. } | MemberChange::Undrain { .. } => {
-                if let MemberChange::Dead { node } = change {
-                    // If the dead node was a leader, start an election now. Otherwise the change would have
-                    // to wait for the election timeout.
-                    let voters = self.voters();
-                    futures::future::join_all(voters.iter().map(|voter| voter.replace_dead_leader(node)))
-                        .await;
-                }
+    pub fn change(&self, change: MemberChange) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let first = &self.0.voter;
+            match &change {
+                MemberChange::Dead { .. } | MemberChange::Drain { .. } | MemberChange::Undrain { .. } => {
+                    if let MemberChange::Dead { node } = change {
+                        // If the dead node was a leader, start an election now. Otherwise the change would have
+                        // to wait for the election timeout.
+                        let voters = self.voters();
+                        futures::future::join_all(voters.iter().map(|voter| voter.replace_dead_leader(node)))
+                            .await;
+                    }
 
-                first.change(change).await?;
-                Ok(self.mirror_to_groups().await?)
+                    first.change(change).await?;
+                    Ok(self.mirror_to_groups().await?)
+                }
+                MemberChange::Add { .. } => {
+                    first.change(change.clone()).await?;
+                    self.change_shards(&change).await
+                }
+                // Leader balancing adjusts the bucket groups afterwards.
+                MemberChange::TransferLeader { .. } => first.change(change).await,
+                MemberChange::Remove { .. } => {
+                    // Group 0 goes last: once it has removed the node, every group rejects the node's messages.
+                    self.change_shards(&change).await?;
+                    first.change(change).await
+                }
             }
-            MemberChange::Add { .. } => {
-                first.change(change.clone()).await?;
-                self.change_shards(&change).await
-            }
-            // Leader balancing adjusts the bucket groups afterwards.
-            MemberChange::TransferLeader { .. } => first.change(change).await,
-            MemberChange::Remove { .. } => {
-                // Group 0 goes last: once it has removed the node, every group rejects the node's messages.
-                self.change_shards(&change).await?;
-                first.change(change).await
-            }
-        }
+        })
     }
 
     /// Mirrors group 0 to all bucket groups now, without waiting for the background task.
@@ -548,26 +553,28 @@ impl Locking {
     }
 
     /// Flushes queued and local witnesses, closes the session and stops the voters.
-    pub async fn shutdown(&self) {
-        self.decline_leadership();
-        for task in std::mem::take(&mut *self.0.tasks.lock()) {
-            task.abort();
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.decline_leadership();
+            for task in std::mem::take(&mut *self.0.tasks.lock()) {
+                task.abort();
+            }
 
-        if let Err(error) = self.flush_local_witnesses().await {
-            tracing::warn!(%error, "cannot submit the local witnesses; they are kept for the next start");
-        }
-        futures::future::join_all(self.0.shards.iter().map(|shard| shard.batcher.finish())).await;
+            if let Err(error) = self.flush_local_witnesses().await {
+                tracing::warn!(%error, "cannot submit the local witnesses; they are kept for the next start");
+            }
+            futures::future::join_all(self.0.shards.iter().map(|shard| shard.batcher.finish())).await;
 
-        let session = self.session();
-        let mut requests = self.0.requests.lock().await;
-        if let Err(error) = requests.propose(&self.0.voter, Command::SessionClose { session }).await {
-            tracing::warn!(%error, %session, "cannot close the session; the next session will replace it");
-        }
+            let session = self.session();
+            let mut requests = self.0.requests.lock().await;
+            if let Err(error) = requests.propose(&self.0.voter, Command::SessionClose { session }).await {
+                tracing::warn!(%error, %session, "cannot close the session; the next session will replace it");
+            }
 
-        let voters = self.voters();
-        futures::future::join_all(voters.iter().map(|voter| voter.step_down())).await;
-        futures::future::join_all(voters.iter().map(|voter| voter.shutdown())).await;
+            let voters = self.voters();
+            futures::future::join_all(voters.iter().map(|voter| voter.step_down())).await;
+            futures::future::join_all(voters.iter().map(|voter| voter.shutdown())).await;
+        })
     }
 }
 

@@ -102,39 +102,49 @@ impl PeerHandler {
     }
 
     /// Handles a message from a node of this site.
-    pub async fn handle(&self, from: u8, group: u16, kind: u32, payload: Bytes) -> Result<Bytes, Refused> {
-        let kind = Kind::from_number(kind).ok_or_else(|| {
-            Refused(format!("unknown message kind {kind}: run one version of roost on all nodes of a site"))
-        })?;
-        if payload.len() > MESSAGE_BYTES_MAX {
-            return Err(Refused(format!("a message of {} bytes is too long", payload.len())));
-        }
-
-        match self.endpoint(group) {
-            GroupEndpoint::Absent if group > 0 => Err(Refused(format!(
-                "group {group} of the coordination service is not running at this node: it is starting, or \
-                 cluster.groups differs between the nodes of this site"
-            ))),
-            GroupEndpoint::Absent => {
-                Err(Refused("the coordination service of this node is not running".to_owned()))
+    pub fn handle(
+        &self,
+        from: u8,
+        group: u16,
+        kind: u32,
+        payload: Bytes,
+    ) -> BoxFuture<'_, Result<Bytes, Refused>> {
+        Box::pin(async move {
+            let kind = Kind::from_number(kind).ok_or_else(|| {
+                Refused(format!(
+                    "unknown message kind {kind}: run one version of roost on all nodes of a site"
+                ))
+            })?;
+            if payload.len() > MESSAGE_BYTES_MAX {
+                return Err(Refused(format!("a message of {} bytes is too long", payload.len())));
             }
-            GroupEndpoint::Waiting(here) => match kind {
-                Kind::Hello => Ok(answer_hello(&payload, &here)?),
-                Kind::Append
-                | Kind::Vote
-                | Kind::PreVote
-                | Kind::Snapshot
-                | Kind::TransferLeader
-                | Kind::Request
-                | Kind::Level => {
-                    Err(Refused("this node is still starting and has not joined the site yet".to_owned()))
+
+            match self.endpoint(group) {
+                GroupEndpoint::Absent if group > 0 => Err(Refused(format!(
+                    "group {group} of the coordination service is not running at this node: it is starting, or \
+                 cluster.groups differs between the nodes of this site"
+                ))),
+                GroupEndpoint::Absent => {
+                    Err(Refused("the coordination service of this node is not running".to_owned()))
                 }
-            },
-            GroupEndpoint::Voter(core) => match core.upgrade() {
-                Some(core) => Ok(core.handle(from, kind, payload).await?),
-                None => Err(Refused("the coordination service of this node has stopped".to_owned())),
-            },
-        }
+                GroupEndpoint::Waiting(here) => match kind {
+                    Kind::Hello => Ok(answer_hello(&payload, &here)?),
+                    Kind::Append
+                    | Kind::Vote
+                    | Kind::PreVote
+                    | Kind::Snapshot
+                    | Kind::TransferLeader
+                    | Kind::Request
+                    | Kind::Level => {
+                        Err(Refused("this node is still starting and has not joined the site yet".to_owned()))
+                    }
+                },
+                GroupEndpoint::Voter(core) => match core.upgrade() {
+                    Some(core) => Ok(core.handle(from, kind, payload).await?),
+                    None => Err(Refused("the coordination service of this node has stopped".to_owned())),
+                },
+            }
+        })
     }
 }
 

@@ -12,6 +12,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use openraft::BasicNode;
 
 use super::bootstrap;
@@ -68,36 +69,41 @@ fn open(options: &VoterOptions, first_store: u64) -> Result<Vec<GroupStorage>, S
 impl Voter {
     /// Starts this node's voters for the bucket groups, if the site has any. Returns once each group has a
     /// majority and has received the sessions from group 0.
-    pub async fn start_shards(&self, options: &VoterOptions) -> Result<Vec<Self>, StartError> {
-        if options.groups <= 1 {
-            return Ok(Vec::new());
-        }
-
-        let blocking = options.clone();
-        let store = self.core.store;
-        let opened = tokio::task::spawn_blocking(move || open(&blocking, store));
-        let opened = opened.await.map_err(|error| StartError::Raft(error.to_string()))??;
-
-        let mut voters = Vec::new();
-        let mut failure = None;
-        for (group, opened) in (1..).zip(opened) {
-            match self.start_shard(options, group, opened).await {
-                Ok(voter) => voters.push(voter),
-                Err(error) => failure = Some(error),
+    pub fn start_shards<'a>(
+        &'a self,
+        options: &'a VoterOptions,
+    ) -> BoxFuture<'a, Result<Vec<Self>, StartError>> {
+        Box::pin(async move {
+            if options.groups <= 1 {
+                return Ok(Vec::new());
             }
-        }
 
-        let alone = options.voters() == [options.node_id];
-        if failure.is_none() {
-            let ready = voters.iter().map(|voter| voter.wait_until_ready(alone));
-            failure = futures::future::try_join_all(ready).await.err();
-        }
+            let blocking = options.clone();
+            let store = self.core.store;
+            let opened = tokio::task::spawn_blocking(move || open(&blocking, store));
+            let opened = opened.await.map_err(|error| StartError::Raft(error.to_string()))??;
 
-        let Some(error) = failure else { return Ok(voters) };
-        for voter in voters {
-            voter.shutdown().await;
-        }
-        Err(error)
+            let mut voters = Vec::new();
+            let mut failure = None;
+            for (group, opened) in (1..).zip(opened) {
+                match self.start_shard(options, group, opened).await {
+                    Ok(voter) => voters.push(voter),
+                    Err(error) => failure = Some(error),
+                }
+            }
+
+            let alone = options.voters() == [options.node_id];
+            if failure.is_none() {
+                let ready = voters.iter().map(|voter| voter.wait_until_ready(alone));
+                failure = futures::future::try_join_all(ready).await.err();
+            }
+
+            let Some(error) = failure else { return Ok(voters) };
+            for voter in voters {
+                voter.shutdown().await;
+            }
+            Err(error)
+        })
     }
 
     async fn start_shard(

@@ -211,104 +211,114 @@ struct GroupStorage {
 impl Voter {
     /// Opens the storage, then founds or joins group 0. Returns once requests can be served, which in a
     /// multi-node site requires a majority.
-    pub async fn start(options: VoterOptions) -> Result<Self, StartError> {
-        let blocking = options.clone();
-        let opened = tokio::task::spawn_blocking(move || open(&blocking));
-        let opened = opened.await.map_err(|error| StartError::Raft(error.to_string()))??;
+    pub fn start(options: VoterOptions) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let blocking = options.clone();
+            let opened = tokio::task::spawn_blocking(move || open(&blocking));
+            let opened = opened.await.map_err(|error| StartError::Raft(error.to_string()))??;
 
-        let peers: Arc<dyn Peers> =
-            options.peers.as_ref().map_or(Arc::new(NoPeers), |site| Arc::clone(&site.peers));
-        let part = resolve_role(&options, &opened, &peers).await?;
-        if options.peers.is_some() {
-            let mark_file = Arc::clone(&opened.mark_file);
-            let drawn = tokio::task::spawn_blocking(move || mark_file.generate());
-            drawn.await.map_err(failed)?.map_err(failed)?;
-            if !opened.blank {
-                identity::verify_with_peers(&options, &opened, &peers).await?;
-            }
-        }
-
-        let id = match part {
-            StartRole::Founder => raft_id(options.node_id, 0),
-            StartRole::Member(id) => id,
-        };
-        let context =
-            VoterContext { group: 0, id, store: opened.store.store(), nodes: opened.machine.reader(), peers };
-        let mut voter = Self::run(&options, opened, context).await?;
-
-        match voter.join_or_found(&options, part).await {
-            Ok(()) => {
-                if options.peers.is_some() {
-                    voter.tasks.push(tokio::spawn(identity::maintain_marks(Arc::downgrade(&voter.core))));
+            let peers: Arc<dyn Peers> =
+                options.peers.as_ref().map_or(Arc::new(NoPeers), |site| Arc::clone(&site.peers));
+            let part = resolve_role(&options, &opened, &peers).await?;
+            if options.peers.is_some() {
+                let mark_file = Arc::clone(&opened.mark_file);
+                let drawn = tokio::task::spawn_blocking(move || mark_file.generate());
+                drawn.await.map_err(failed)?.map_err(failed)?;
+                if !opened.blank {
+                    identity::verify_with_peers(&options, &opened, &peers).await?;
                 }
-                Ok(voter)
             }
-            Err(error) => {
-                voter.shutdown().await;
-                Err(error)
+
+            let id = match part {
+                StartRole::Founder => raft_id(options.node_id, 0),
+                StartRole::Member(id) => id,
+            };
+            let context = VoterContext {
+                group: 0,
+                id,
+                store: opened.store.store(),
+                nodes: opened.machine.reader(),
+                peers,
+            };
+            let mut voter = Self::run(&options, opened, context).await?;
+
+            match voter.join_or_found(&options, part).await {
+                Ok(()) => {
+                    if options.peers.is_some() {
+                        voter.tasks.push(tokio::spawn(identity::maintain_marks(Arc::downgrade(&voter.core))));
+                    }
+                    Ok(voter)
+                }
+                Err(error) => {
+                    voter.shutdown().await;
+                    Err(error)
+                }
             }
-        }
+        })
     }
 
-    async fn run(
+    fn run(
         options: &VoterOptions,
         opened: GroupStorage,
         context: VoterContext,
-    ) -> Result<Self, StartError> {
-        let GroupStorage { store, machine, threads, mark_file, rebuilt_at, .. } = opened;
-        let reader = machine.reader();
-        let log = store.reader();
-        let snapshots = machine.snapshots();
+    ) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(async move {
+            let GroupStorage { store, machine, threads, mark_file, rebuilt_at, .. } = opened;
+            let reader = machine.reader();
+            let log = store.reader();
+            let snapshots = machine.snapshots();
 
-        let VoterContext { group, id, store: number, nodes, peers } = context;
-        let ways = Arc::clone(&peers);
-        let network = Network { peers: ways, me: id, store: number, group, nodes: nodes.clone() };
-        let raft = Raft::new(id, Arc::new(raft_config()?), network, store, machine).await.map_err(failed)?;
+            let VoterContext { group, id, store: number, nodes, peers } = context;
+            let ways = Arc::clone(&peers);
+            let network = Network { peers: ways, me: id, store: number, group, nodes: nodes.clone() };
+            let raft =
+                Raft::new(id, Arc::new(raft_config()?), network, store, machine).await.map_err(failed)?;
 
-        let core = Arc::new(VoterCore {
-            group,
-            raft: raft.clone(),
-            reader,
-            nodes,
-            log: log.clone(),
-            snapshots: Arc::clone(&snapshots),
-            peers,
-            node: options.node_id,
-            id,
-            store: number,
-            site: options.site,
-            voters: options.voters(),
-            lease: options.lease,
-            order: tokio::sync::Mutex::default(),
-            begun: tokio::sync::Notify::new(),
-            renewal_tracker: parking_lot::Mutex::new(None),
-            last_leader: parking_lot::Mutex::new(None),
-            changing: tokio::sync::Mutex::new(()),
-            incoming: parking_lot::Mutex::new(None),
-            client: rand::random(),
-            seq: AtomicU64::new(1),
-            mark_file,
-            rebuilt_at,
-            leaves: AtomicBool::new(false),
-            ended: tokio::sync::watch::Sender::new(None),
-        });
+            let core = Arc::new(VoterCore {
+                group,
+                raft: raft.clone(),
+                reader,
+                nodes,
+                log: log.clone(),
+                snapshots: Arc::clone(&snapshots),
+                peers,
+                node: options.node_id,
+                id,
+                store: number,
+                site: options.site,
+                voters: options.voters(),
+                lease: options.lease,
+                order: tokio::sync::Mutex::default(),
+                begun: tokio::sync::Notify::new(),
+                renewal_tracker: parking_lot::Mutex::new(None),
+                last_leader: parking_lot::Mutex::new(None),
+                changing: tokio::sync::Mutex::new(()),
+                incoming: parking_lot::Mutex::new(None),
+                client: rand::random(),
+                seq: AtomicU64::new(1),
+                mark_file,
+                rebuilt_at,
+                leaves: AtomicBool::new(false),
+                ended: tokio::sync::watch::Sender::new(None),
+            });
 
-        let handler = options.peers.as_ref().map(|site| Arc::clone(&site.handler));
-        if let Some(handler) = &handler {
-            handler.register(group, GroupEndpoint::Voter(Arc::downgrade(&core)));
-        }
+            let handler = options.peers.as_ref().map(|site| Arc::clone(&site.handler));
+            if let Some(handler) = &handler {
+                handler.register(group, GroupEndpoint::Voter(Arc::downgrade(&core)));
+            }
 
-        let weak = Arc::downgrade(&core);
-        let keeping = match group {
-            0 => tokio::spawn(leader::expire_sessions(weak)),
-            _ => tokio::spawn(mirror::keep_mirrored(weak)),
-        };
-        let ticking = tokio::spawn(tick_unless_alone(raft.clone()));
-        let mut tasks = vec![tokio::spawn(housekeep(raft, log, snapshots)), keeping, ticking];
-        if group == 0 {
-            tasks.push(tokio::spawn(disk::watch(Arc::downgrade(&core), options.disk())));
-        }
-        Ok(Self { core, handler, threads: parking_lot::Mutex::new(Some(threads)), tasks })
+            let weak = Arc::downgrade(&core);
+            let keeping = match group {
+                0 => tokio::spawn(leader::expire_sessions(weak)),
+                _ => tokio::spawn(mirror::keep_mirrored(weak)),
+            };
+            let ticking = tokio::spawn(tick_unless_alone(raft.clone()));
+            let mut tasks = vec![tokio::spawn(housekeep(raft, log, snapshots)), keeping, ticking];
+            if group == 0 {
+                tasks.push(tokio::spawn(disk::watch(Arc::downgrade(&core), options.disk())));
+            }
+            Ok(Self { core, handler, threads: parking_lot::Mutex::new(Some(threads)), tasks })
+        })
     }
 
     /// Recovers, founds the service if it is new, and checks that it matches the configuration.
@@ -421,13 +431,13 @@ impl Voter {
 
     /// Read barrier: waits until the local state includes everything acknowledged to any node before this
     /// call (L-RS7).
-    pub async fn read_barrier(&self) -> Result<(), NoAnswer> {
-        self.core.read_barrier(PROPOSE_MAX).await
+    pub fn read_barrier(&self) -> BoxFuture<'_, Result<(), NoAnswer>> {
+        Box::pin(async move { self.core.read_barrier(PROPOSE_MAX).await })
     }
 
     /// Renews a session with the leader. Returns whether it is live.
-    pub async fn renew(&self, session: SessionId, within: Duration) -> Result<bool, NoAnswer> {
-        self.core.renew(session, within).await
+    pub fn renew(&self, session: SessionId, within: Duration) -> BoxFuture<'_, Result<bool, NoAnswer>> {
+        Box::pin(async move { self.core.renew(session, within).await })
     }
 
     /// Whether any node of the site, including this one, has recent evidence of a leader.
@@ -442,24 +452,26 @@ impl Voter {
     }
 
     /// Applies a request at most once, retrying under the same id while its result is unknown.
-    pub async fn propose(&self, request: &Arc<Request>) -> Result<Answer, NoAnswer> {
-        self.core.propose(request).await
+    pub fn propose<'a>(&'a self, request: &'a Arc<Request>) -> BoxFuture<'a, Result<Answer, NoAnswer>> {
+        Box::pin(async move { self.core.propose(request).await })
     }
 
     /// Sends a membership change to the leader. It is safe to repeat the call.
-    pub async fn change(&self, change: MemberChange) -> Result<(), ChangeError> {
-        let longest = members::CHANGE_MAX * 3;
-        let attempt = if change.is_brief() { leader_client::ATTEMPT_MAX } else { longest };
-        let until = tokio::time::Instant::now() + longest;
-        let reply = self.core.call_leader(VoterRequest::Change(change), attempt, until).await?;
+    pub fn change(&self, change: MemberChange) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let longest = members::CHANGE_MAX * 3;
+            let attempt = if change.is_brief() { leader_client::ATTEMPT_MAX } else { longest };
+            let until = tokio::time::Instant::now() + longest;
+            let reply = self.core.call_leader(VoterRequest::Change(change), attempt, until).await?;
 
-        if let VoterReply::Failed(why) = reply {
-            return Err(ChangeError::Refused(why));
-        }
-        if !matches!(reply, VoterReply::Changed) {
-            return Err(leader_client::unexpected(reply).into());
-        }
-        Ok(())
+            if let VoterReply::Failed(why) = reply {
+                return Err(ChangeError::Refused(why));
+            }
+            if !matches!(reply, VoterReply::Changed) {
+                return Err(leader_client::unexpected(reply).into());
+            }
+            Ok(())
+        })
     }
 
     /// Queries all members and returns whether each supports protocol level `level`.
@@ -468,8 +480,8 @@ impl Voter {
     }
 
     /// Whether another member's voter answers now.
-    pub async fn is_answering(&self, node: u8) -> bool {
-        self.core.hello(node).await.is_ok()
+    pub fn is_answering(&self, node: u8) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.core.hello(node).await.is_ok() })
     }
 
     pub(crate) fn set_address(&self, node: u8, address: &str) {
@@ -554,8 +566,10 @@ impl Voter {
     }
 
     /// Transfers leadership to a live voter, if this node is the leader. Called before a shutdown.
-    pub async fn step_down(&self) {
-        self.core.step_down().await;
+    pub fn step_down(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.core.step_down().await;
+        })
     }
 
     fn detach(&self) {
@@ -568,25 +582,27 @@ impl Voter {
     }
 
     /// Stops the voter and waits until all disk writes have ended.
-    pub async fn shutdown(&self) {
-        self.detach();
-        let raft = self.core.raft.clone();
-        if let Some(Err(error)) = run_to_completion(async move { raft.shutdown().await }).await {
-            tracing::warn!(%error, "the coordination service did not stop cleanly");
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.detach();
+            let raft = self.core.raft.clone();
+            if let Some(Err(error)) = run_to_completion(async move { raft.shutdown().await }).await {
+                tracing::warn!(%error, "the coordination service did not stop cleanly");
+            }
 
-        let threads = self.threads.lock().take();
-        let Some(Threads { log, copy }) = threads else { return };
-        let joined = tokio::task::spawn_blocking(move || {
-            let copied = copy.is_none_or(|(stop, copy)| {
-                drop(stop);
-                copy.join().is_ok()
+            let threads = self.threads.lock().take();
+            let Some(Threads { log, copy }) = threads else { return };
+            let joined = tokio::task::spawn_blocking(move || {
+                let copied = copy.is_none_or(|(stop, copy)| {
+                    drop(stop);
+                    copy.join().is_ok()
+                });
+                log.join().is_ok() && copied
             });
-            log.join().is_ok() && copied
-        });
-        if !joined.await.unwrap_or(false) {
-            tracing::error!("a thread of the coordination service panicked");
-        }
+            if !joined.await.unwrap_or(false) {
+                tracing::error!("a thread of the coordination service panicked");
+            }
+        })
     }
 }
 

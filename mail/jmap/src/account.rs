@@ -9,6 +9,7 @@ use account::api::AccountResponse;
 use account::api::metadata::Annotation;
 use account::snapshot::metadata::MetadataKey;
 use account::{Change, Reply, Request, Scan, Snapshot};
+use futures::future::BoxFuture;
 use futures::lock::Mutex as AsyncMutex;
 use model::MailboxName;
 use model::rights::{AclPrincipal, Right};
@@ -124,33 +125,36 @@ pub struct Account {
 
 impl Account {
     /// Fails with `accountNotFound` if nothing is shared with the visitor.
-    pub async fn open(
+    pub fn open(
         host: Arc<dyn Host>,
         options: Arc<Options>,
         cache: Arc<Cache>,
         owner: String,
         visitor: Option<Visitor>,
-    ) -> Result<Self> {
-        let subscriptions = visitor.as_ref().map(|visitor| visitor.subscriptions.clone()).unwrap_or_default();
-        let account = Self {
-            host,
-            options,
-            owner,
-            visitor,
-            guest_subscriptions: Mutex::new(subscriptions),
-            cache,
-            created: Mutex::default(),
-            has_changed: false.into(),
-        };
-        let snapshot = account.host.snapshot()?;
-        if let Some(mut guest) = account.guest()?
-            && guest.restrict(&snapshot).mailboxes.is_empty()
-        {
-            return Err(no_account());
-        }
+    ) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let subscriptions =
+                visitor.as_ref().map(|visitor| visitor.subscriptions.clone()).unwrap_or_default();
+            let account = Self {
+                host,
+                options,
+                owner,
+                visitor,
+                guest_subscriptions: Mutex::new(subscriptions),
+                cache,
+                created: Mutex::default(),
+                has_changed: false.into(),
+            };
+            let snapshot = account.host.snapshot()?;
+            if let Some(mut guest) = account.guest()?
+                && guest.restrict(&snapshot).mailboxes.is_empty()
+            {
+                return Err(no_account());
+            }
 
-        account.prepare(&snapshot).await?;
-        Ok(account)
+            account.prepare(&snapshot).await?;
+            Ok(account)
+        })
     }
 
     /// Makes the snapshots show all mail, and starts the change log.
@@ -213,26 +217,30 @@ impl Account {
         Ok(!scope.nodes().any(|(id, _)| scope.rights(id).iter().any(writes)))
     }
 
-    pub async fn call(&self, call: Call) -> Result<CallOutcome> {
-        let is_exclusive = call.writes() && call.name != "EmailSubmission/set";
-        let _writing = if is_exclusive { Some(self.cache.writing.lock().await) } else { None };
-        *self.created.lock() = call.created;
+    pub fn call(&self, call: Call) -> BoxFuture<'_, Result<CallOutcome>> {
+        Box::pin(async move {
+            let is_exclusive = call.writes() && call.name != "EmailSubmission/set";
+            let _writing = if is_exclusive { Some(self.cache.writing.lock().await) } else { None };
+            *self.created.lock() = call.created;
 
-        match self.dispatch(&call.name, call.arguments).await {
-            Err(error) if self.has_changed() => Err(error.partly_done()),
-            outcome => outcome,
-        }
+            match self.dispatch(&call.name, call.arguments).await {
+                Err(error) if self.has_changed() => Err(error.partly_done()),
+                outcome => outcome,
+            }
+        })
     }
 
     /// Stores a message from another account, and returns the new Email's properties.
-    pub async fn store_copy(&self, copy: EmailCopy, message: Vec<u8>) -> Result<Value> {
-        let _writing = self.cache.writing.lock().await;
-        *self.created.lock() = copy.created;
+    pub fn store_copy(&self, copy: EmailCopy, message: Vec<u8>) -> BoxFuture<'_, Result<Value>> {
+        Box::pin(async move {
+            let _writing = self.cache.writing.lock().await;
+            *self.created.lock() = copy.created;
 
-        match self.file_message(&copy.filing, message).await {
-            Err(error) if error.ends_call() && self.has_changed() => Err(error.partly_done()),
-            outcome => outcome,
-        }
+            match self.file_message(&copy.filing, message).await {
+                Err(error) if error.ends_call() && self.has_changed() => Err(error.partly_done()),
+                outcome => outcome,
+            }
+        })
     }
 
     async fn dispatch(&self, name: &str, arguments: Object) -> Result<CallOutcome> {

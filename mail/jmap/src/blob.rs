@@ -6,6 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use account::{MessageView, ReadError, Reader};
+use futures::future::BoxFuture;
 use model::rights::Right;
 use model::{MailboxId, MessageId};
 use nfs_compat::publish::{is_temporary, publish};
@@ -53,60 +54,64 @@ impl Account {
     }
 
     /// Returns `None` if the user has no such blob in this account.
-    pub async fn download(&self, id: &str) -> Result<Option<Vec<u8>>> {
-        let mut levels = id.split('-');
-        let base = levels.next().unwrap_or_default();
-        let path: Option<Vec<usize>> =
-            levels.take(LEVELS_MAX + 1).map(|number| number.parse().ok()).collect();
-        let Some(path) = path.filter(|path| path.len() <= LEVELS_MAX) else { return Ok(None) };
+    pub fn download<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>>> {
+        Box::pin(async move {
+            let mut levels = id.split('-');
+            let base = levels.next().unwrap_or_default();
+            let path: Option<Vec<usize>> =
+                levels.take(LEVELS_MAX + 1).map(|number| number.parse().ok()).collect();
+            let Some(path) = path.filter(|path| path.len() <= LEVELS_MAX) else { return Ok(None) };
 
-        if let Some(number) = base.strip_prefix('U').filter(|number| parse_id(number).is_some()) {
-            let name = format!("{}{number}", self.upload_prefix());
-            let bytes_max = self.options.message_bytes_max;
-            let read = move |host: &dyn Host| {
-                Ok(host.files().read(&name, bytes_max)?.and_then(|content| descend(content, &path)))
-            };
-            return self.blocking(Work::Lookup, read).await;
-        }
-
-        let Some(id) = base.strip_prefix('M').and_then(email_id) else { return Ok(None) };
-        let source =
-            self.with_index(move |_, scope, index| Ok(index.email(id).and_then(|email| email.source(scope))));
-        let Some((mailbox, message)) = source.await? else { return Ok(None) };
-        self.blocking(Work::Read(message.wire_size), move |host| {
-            match read_message(&host.reader()?, mailbox, &message) {
-                Ok(wire) => Ok(descend(wire, &path)),
-                Err(ReadError::Gone) => Ok(None),
-                Err(error @ (ReadError::Failed(_) | ReadError::Unavailable(_))) => Err(error.into()),
+            if let Some(number) = base.strip_prefix('U').filter(|number| parse_id(number).is_some()) {
+                let name = format!("{}{number}", self.upload_prefix());
+                let bytes_max = self.options.message_bytes_max;
+                let read = move |host: &dyn Host| {
+                    Ok(host.files().read(&name, bytes_max)?.and_then(|content| descend(content, &path)))
+                };
+                return self.blocking(Work::Lookup, read).await;
             }
+
+            let Some(id) = base.strip_prefix('M').and_then(email_id) else { return Ok(None) };
+            let source = self
+                .with_index(move |_, scope, index| Ok(index.email(id).and_then(|email| email.source(scope))));
+            let Some((mailbox, message)) = source.await? else { return Ok(None) };
+            self.blocking(Work::Read(message.wire_size), move |host| {
+                match read_message(&host.reader()?, mailbox, &message) {
+                    Ok(wire) => Ok(descend(wire, &path)),
+                    Err(ReadError::Gone) => Ok(None),
+                    Err(error @ (ReadError::Failed(_) | ReadError::Unavailable(_))) => Err(error.into()),
+                }
+            })
+            .await
         })
-        .await
     }
 
     /// Stores the content durably, and returns its blob id.
-    pub async fn upload(&self, content: Vec<u8>) -> Result<String> {
-        self.check_size(content.len())?;
-        let scope = self.scope()?;
-        if !scope.nodes().any(|(id, _)| scope.rights(id).contains(Right::Insert)) {
-            return Err(Error::no_right());
-        }
+    pub fn upload(&self, content: Vec<u8>) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move {
+            self.check_size(content.len())?;
+            let scope = self.scope()?;
+            if !scope.nodes().any(|(id, _)| scope.rights(id).contains(Right::Insert)) {
+                return Err(Error::no_right());
+            }
 
-        let number = format!("{:032x}", rand::random::<u128>());
-        let id = format!("U{number}");
-        let prefix = self.upload_prefix();
-        let room = (LARGEST_UPLOADS_MAX * self.options.message_bytes_max as u64)
-            .saturating_sub(content.len() as u64);
-        self.blocking(Work::Lookup, move |host| {
-            let files = host.files();
-            files.create_directory()?;
-            remove_uploads(host, &prefix, UPLOADS_MAX - 1, room)?;
+            let number = format!("{:032x}", rand::random::<u128>());
+            let id = format!("U{number}");
+            let prefix = self.upload_prefix();
+            let room = (LARGEST_UPLOADS_MAX * self.options.message_bytes_max as u64)
+                .saturating_sub(content.len() as u64);
+            self.blocking(Work::Lookup, move |host| {
+                let files = host.files();
+                files.create_directory()?;
+                remove_uploads(host, &prefix, UPLOADS_MAX - 1, room)?;
 
-            let name = format!("{prefix}{number}");
-            let sealed = files.encoding.seal(&files.directory.join(&name), &content)?;
-            Ok(publish(&*files.fs, &files.directory, &name, &sealed)?)
+                let name = format!("{prefix}{number}");
+                let sealed = files.encoding.seal(&files.directory.join(&name), &content)?;
+                Ok(publish(&*files.fs, &files.directory, &name, &sealed)?)
+            })
+            .await?;
+            Ok(id)
         })
-        .await?;
-        Ok(id)
     }
 }
 

@@ -42,6 +42,7 @@ use account::owner::setup::AdoptionTiming;
 use account::reader::Reader;
 use account::{Limits, Now, Owner, Refused, Request, Setup, Snapshot};
 use auth::UserName;
+use futures::future::BoxFuture;
 use locking::QuorumStatus;
 use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
@@ -356,28 +357,30 @@ impl Account {
 
     /// Opens the account if needed and returns its snapshot. The error is for the operator and says what to
     /// do.
-    pub async fn ensure_open(&self) -> Result<Arc<Snapshot>, AccountError> {
-        self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
-        if self.snapshot().is_some()
-            && !self.is_backup_only()
-            && self.is_at_home().await
-            && self.residence.is_awake()
-            && let Some(snapshot) = self.servable_snapshot()
-        {
-            return Ok(snapshot);
-        }
+    pub fn ensure_open(&self) -> BoxFuture<'_, Result<Arc<Snapshot>, AccountError>> {
+        Box::pin(async move {
+            self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
+            if self.snapshot().is_some()
+                && !self.is_backup_only()
+                && self.is_at_home().await
+                && self.residence.is_awake()
+                && let Some(snapshot) = self.servable_snapshot()
+            {
+                return Ok(snapshot);
+            }
 
-        let watch = &self.shared.monitor;
-        if watch.is_suspended() {
-            return Err(NotRun::Suspended.into());
-        }
-        let (sender, opened) = oneshot::channel();
-        self.schedule(|queue| queue.opening.push(sender));
-        tokio::select! {
-            biased;
-            opened = opened => opened.unwrap_or(Err(AccountError::Closed)),
-            () = watch.wait_suspended() => Err(NotRun::Suspended.into()),
-        }
+            let watch = &self.shared.monitor;
+            if watch.is_suspended() {
+                return Err(NotRun::Suspended.into());
+            }
+            let (sender, opened) = oneshot::channel();
+            self.schedule(|queue| queue.opening.push(sender));
+            tokio::select! {
+                biased;
+                opened = opened => opened.unwrap_or(Err(AccountError::Closed)),
+                () = watch.wait_suspended() => Err(NotRun::Suspended.into()),
+            }
+        })
     }
 
     /// The latest snapshot, unless its owner is fenced or its ACLs are stale. A new caller must not get that one.

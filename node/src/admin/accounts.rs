@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::ops::Bound;
 
+use async_trait::async_trait;
 use auth::{ListedUser, UserRange, UserRecord};
 use model::user::account_id;
 use schemars::JsonSchema;
@@ -37,6 +38,7 @@ pub(crate) struct AccountList {
     pub(crate) failure: Option<AdminError>,
 }
 
+#[async_trait]
 impl SiteOperation for ListAccounts {
     type Reply = Vec<AccountEntry>;
     const COMMAND: &str = "account list";

@@ -6,6 +6,7 @@ use account::Change;
 use account::api::acl::Grant;
 use account::handle::AccountHandle;
 use account::owner::ops::acl::RightsUpdate;
+use async_trait::async_trait;
 use model::rights::{AclSubject, Identifier, Right, Rights};
 use model::{MailboxId, MailboxName};
 use schemars::JsonSchema;
@@ -38,6 +39,7 @@ pub(crate) struct GetAcl {
     pub(crate) mailbox: MailboxName,
 }
 
+#[async_trait]
 impl AccountOperation for GetAcl {
     type Reply = Vec<AclEntry>;
     const COMMAND: &str = "acl get";
@@ -64,6 +66,7 @@ pub(crate) struct AclChange {
 #[derive(Serialize)]
 pub(crate) struct SetRights(pub(crate) AclChange);
 
+#[async_trait]
 impl AccountOperation for SetRights {
     type Reply = AclEntry;
     const COMMAND: &str = "acl set";
@@ -77,6 +80,7 @@ impl AccountOperation for SetRights {
 #[derive(Serialize)]
 pub(crate) struct AddRights(pub(crate) AclChange);
 
+#[async_trait]
 impl AccountOperation for AddRights {
     type Reply = AclEntry;
     const COMMAND: &str = "acl add";
@@ -90,6 +94,7 @@ impl AccountOperation for AddRights {
 #[derive(Serialize)]
 pub(crate) struct RemoveRights(pub(crate) AclChange);
 
+#[async_trait]
 impl AccountOperation for RemoveRights {
     type Reply = AclEntry;
     const COMMAND: &str = "acl remove";
@@ -130,6 +135,7 @@ pub(crate) struct DeleteAclEntry {
     pub(crate) id: String,
 }
 
+#[async_trait]
 impl AccountOperation for DeleteAclEntry {
     type Reply = AclEntry;
     const COMMAND: &str = "acl delete";
@@ -152,6 +158,7 @@ pub(crate) struct EffectiveRights {
     pub(crate) groups: Vec<String>,
 }
 
+#[async_trait]
 impl AccountOperation for EffectiveRights {
     type Reply = Vec<String>;
     const COMMAND: &str = "acl rights";

@@ -1,5 +1,6 @@
 //! What recently happened to a user, from the records of all nodes of the site.
 
+use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,7 @@ pub(crate) struct ListActivity {
     pub(crate) limit: usize,
 }
 
+#[async_trait]
 impl SiteOperation for ListActivity {
     /// The newest comes first.
     type Reply = Vec<Activity>;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use account::handle::AccountHandle;
+use async_trait::async_trait;
 use auth::UserRecord;
 use catalog::DeletionCause;
 use model::VersionVector;
@@ -36,6 +37,7 @@ pub(crate) struct AccountDeleted {
     pub(crate) reasons: Vec<String>,
 }
 
+#[async_trait]
 impl AccountOperation for DeleteAccount {
     type Reply = AccountDeleted;
     const COMMAND: &str = "account delete --yes";
@@ -141,6 +143,7 @@ pub(crate) struct AccountMerged {
     pub(crate) pending_sites: Vec<String>,
 }
 
+#[async_trait]
 impl AccountOperation for MergeAccount {
     type Reply = AccountMerged;
     const COMMAND: &str = "account merge";

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use auth::Unavailable;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,7 @@ pub(crate) struct DictEntries {
 #[derive(Serialize)]
 pub(crate) struct GetDictValue(pub(crate) DictKey);
 
+#[async_trait]
 impl SiteOperation for GetDictValue {
     type Reply = DictEntries;
     const COMMAND: &str = "dict get";
@@ -50,6 +52,7 @@ impl SiteOperation for GetDictValue {
 #[derive(Serialize)]
 pub(crate) struct ListDictValues(pub(crate) DictKey);
 
+#[async_trait]
 impl SiteOperation for ListDictValues {
     type Reply = DictEntries;
     const COMMAND: &str = "dict list";
@@ -76,6 +79,7 @@ pub(crate) struct SetDictValue {
     pub(crate) value: String,
 }
 
+#[async_trait]
 impl SiteOperation for SetDictValue {
     type Reply = DictEntries;
     const COMMAND: &str = "dict set";
@@ -92,6 +96,7 @@ impl SiteOperation for SetDictValue {
 #[derive(Serialize)]
 pub(crate) struct UnsetDictValue(pub(crate) DictKey);
 
+#[async_trait]
 impl SiteOperation for UnsetDictValue {
     type Reply = DictEntries;
     const COMMAND: &str = "dict unset";

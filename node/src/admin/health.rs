@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use serde::Serialize;
 
 use super::cluster::status::{GetClusterStatus, OwnStatus};
@@ -21,6 +22,7 @@ const SCRAPE_WAIT: Duration = Duration::from_millis(500);
 #[derive(Serialize)]
 pub(crate) struct CheckSite;
 
+#[async_trait]
 impl SiteOperation for CheckSite {
     type Reply = SiteHealth;
     const COMMAND: &str = "check";

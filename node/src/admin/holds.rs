@@ -6,6 +6,7 @@ use std::time::Duration;
 use account::api::import::ImportChanges;
 use account::handle::AccountHandle;
 use account::owner::ops::retention::LEGAL_HOLD;
+use async_trait::async_trait;
 use model::AccountId;
 use replication::AUDIT;
 use replication::agreement::Agreement;
@@ -32,6 +33,7 @@ pub(crate) struct HoldState {
     pub(crate) held: bool,
 }
 
+#[async_trait]
 impl AccountOperation for SetHold {
     type Reply = HoldState;
     const COMMAND: &str = "hold set";
@@ -49,6 +51,7 @@ impl AccountOperation for SetHold {
 #[derive(Serialize)]
 pub(crate) struct ReleaseHold;
 
+#[async_trait]
 impl AccountOperation for ReleaseHold {
     type Reply = HoldState;
     const COMMAND: &str = "hold release";
@@ -119,6 +122,7 @@ pub(crate) struct LegalHold {
     pub(crate) reason: String,
 }
 
+#[async_trait]
 impl SiteOperation for ListHolds {
     type Reply = Vec<LegalHold>;
     const COMMAND: &str = "hold list";

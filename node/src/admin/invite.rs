@@ -1,5 +1,6 @@
 //! Invites a machine to the site, and removes a site that has joined.
 
+use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -32,6 +33,7 @@ pub(crate) struct Invitation {
     pub(crate) expires: String,
 }
 
+#[async_trait]
 impl SiteOperation for Invite {
     type Reply = Invitation;
     const COMMAND: &str = "invite";
@@ -153,6 +155,7 @@ pub(crate) struct SiteRemoved {
     pub(crate) site: String,
 }
 
+#[async_trait]
 impl SiteOperation for RemoveSite {
     type Reply = SiteRemoved;
     const COMMAND: &str = "replication remove --yes";

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use async_trait::async_trait;
 use auth::{LoginContext, LoginOutcome, Password};
 use model::ownership::OwnerNode;
 use model::user::account_id;
@@ -31,6 +32,7 @@ pub(crate) struct AcceptedLogin {
     pub(crate) owner: Option<u8>,
 }
 
+#[async_trait]
 impl SiteOperation for TestLogin {
     type Reply = AcceptedLogin;
     const COMMAND: &str = "auth test";
@@ -91,6 +93,7 @@ pub(crate) struct FoundUsers {
     pub(crate) users: BTreeMap<String, BTreeMap<String, String>>,
 }
 
+#[async_trait]
 impl SiteOperation for LookUpUsers {
     type Reply = FoundUsers;
     const COMMAND: &str = "auth lookup";
@@ -133,6 +136,7 @@ pub(crate) struct CacheFlushed {
     pub(crate) entries: usize,
 }
 
+#[async_trait]
 impl SiteOperation for FlushAuthCache {
     type Reply = CacheFlushed;
     const COMMAND: &str = "auth flush";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use account::handle::AccountHandle;
 use account::owner::recovery::accept_loss::LossReport;
+use async_trait::async_trait;
 use auth::UserRecord;
 use model::MailboxName;
 use replication::agreement::PeerCopy;
@@ -25,6 +26,7 @@ pub(crate) struct RestoredReply {
     put_back: bool,
 }
 
+#[async_trait]
 impl AccountOperation for MarkRestored {
     type Reply = RestoredReply;
     const COMMAND: &str = "account restored";
@@ -108,6 +110,7 @@ pub(crate) enum CopyAtPeer {
     Complete,
 }
 
+#[async_trait]
 impl AccountOperation for ReportLoss {
     type Reply = LossReply;
     const COMMAND: &str = "account accept-loss --dry-run";
@@ -121,6 +124,7 @@ impl AccountOperation for ReportLoss {
     }
 }
 
+#[async_trait]
 impl AccountOperation for AcceptLoss {
     type Reply = LossReply;
     const COMMAND: &str = "account accept-loss --yes";

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use account::api::admin::RetainedMailbox;
 use account::handle::AccountHandle;
 use account::{Change, MailboxView, Snapshot};
+use async_trait::async_trait;
 use model::{MailboxName, SpecialUse};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,7 @@ pub(crate) struct ListMailboxes {
     pub(crate) subscribed: bool,
 }
 
+#[async_trait]
 impl AccountOperation for ListMailboxes {
     type Reply = Vec<String>;
     const COMMAND: &str = "mailbox list";
@@ -108,6 +110,7 @@ pub(crate) enum FirstSaved {
     At(i64),
 }
 
+#[async_trait]
 impl AccountOperation for GetMailboxStatus {
     type Reply = BTreeMap<String, MailboxStatus>;
     const COMMAND: &str = "mailbox status";
@@ -174,6 +177,7 @@ pub(crate) struct MailboxesCreated {
     pub(crate) created: Vec<String>,
 }
 
+#[async_trait]
 impl AccountOperation for CreateMailboxes {
     type Reply = MailboxesCreated;
     const COMMAND: &str = "mailbox create";
@@ -206,6 +210,7 @@ pub(crate) struct MailboxesDeleted {
     pub(crate) deleted: Vec<String>,
 }
 
+#[async_trait]
 impl AccountOperation for DeleteMailboxes {
     type Reply = MailboxesDeleted;
     const COMMAND: &str = "mailbox delete";
@@ -256,6 +261,7 @@ pub(crate) struct MailboxesSubscribed {
     pub(crate) subscribed: Vec<String>,
 }
 
+#[async_trait]
 impl AccountOperation for SubscribeMailboxes {
     type Reply = MailboxesSubscribed;
     const COMMAND: &str = "mailbox subscribe";
@@ -280,6 +286,7 @@ pub(crate) struct MailboxesUnsubscribed {
     pub(crate) unsubscribed: Vec<String>,
 }
 
+#[async_trait]
 impl AccountOperation for UnsubscribeMailboxes {
     type Reply = MailboxesUnsubscribed;
     const COMMAND: &str = "mailbox unsubscribe";
@@ -308,6 +315,7 @@ pub(crate) struct MailboxRenamed {
     pub(crate) to: String,
 }
 
+#[async_trait]
 impl AccountOperation for RenameMailbox {
     type Reply = MailboxRenamed;
     const COMMAND: &str = "mailbox rename";
@@ -340,6 +348,7 @@ pub(crate) struct DeletedMailbox {
     pub(crate) bytes: u64,
 }
 
+#[async_trait]
 impl AccountOperation for ListDeletedMailboxes {
     type Reply = Vec<DeletedMailbox>;
     const COMMAND: &str = "mailbox list --deleted";
@@ -376,6 +385,7 @@ pub(crate) struct MailboxRestored {
     pub(crate) messages: u64,
 }
 
+#[async_trait]
 impl AccountOperation for UndeleteMailbox {
     type Reply = MailboxRestored;
     const COMMAND: &str = "mailbox undelete";
@@ -414,6 +424,7 @@ pub(crate) struct MailboxPath {
     pub(crate) path: String,
 }
 
+#[async_trait]
 impl AccountOperation for GetMailboxPath {
     type Reply = MailboxPath;
     const COMMAND: &str = "mailbox path";

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use account::api::{Append, AppendedUids, Expunge, NewMessage};
 use account::handle::AccountHandle;
+use async_trait::async_trait;
 use model::{MailboxName, VersionVector};
 use replication::agreement::Agreement;
 use schemars::JsonSchema;
@@ -42,6 +43,7 @@ impl ExpungeMessages {
     }
 }
 
+#[async_trait]
 impl AccountOperation for ExpungeMessages {
     type Reply = MessagesExpunged;
     const COMMAND: &str = "expunge";
@@ -74,6 +76,7 @@ pub(crate) struct MessagesMoved {
     pub(crate) moved: usize,
 }
 
+#[async_trait]
 impl AccountOperation for MoveMessages {
     type Reply = MessagesMoved;
     const COMMAND: &str = "move";
@@ -112,6 +115,7 @@ pub(crate) struct AccountPurged {
     pub(crate) retained_bytes: u64,
 }
 
+#[async_trait]
 impl AccountOperation for PurgeAccount {
     type Reply = AccountPurged;
     const COMMAND: &str = "purge";
@@ -171,6 +175,7 @@ pub(crate) struct MessageSaved {
     pub(crate) uid: u32,
 }
 
+#[async_trait]
 impl AccountOperation for SaveMessage {
     type Reply = MessageSaved;
     const COMMAND: &str = "save";

@@ -45,6 +45,7 @@ pub(crate) mod undo;
 pub(crate) mod users;
 pub(crate) mod wire;
 
+use async_trait::async_trait;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -54,6 +55,7 @@ pub(crate) use context::AdminContext;
 pub(crate) use error::{AdminError, ErrorKind};
 
 /// An operation on one account. [`AdminContext::at_owner`] runs it from any node.
+#[async_trait]
 pub(crate) trait AccountOperation: Serialize + Send + Sync {
     type Reply: Serialize + DeserializeOwned + Send;
 
@@ -64,14 +66,11 @@ pub(crate) trait AccountOperation: Serialize + Send + Sync {
     const LOOKUP: UserLookup = UserLookup::Current;
 
     /// Does the work. This node must own the account.
-    fn run(
-        &self,
-        context: &AdminContext,
-        user: &TargetUser,
-    ) -> impl Future<Output = Result<Self::Reply, AdminError>> + Send;
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError>;
 }
 
 /// An operation on the site or on one node. Any node can run it.
+#[async_trait]
 pub(crate) trait SiteOperation: Serialize + Send + Sync {
     type Reply: Serialize + Send;
 
@@ -80,5 +79,5 @@ pub(crate) trait SiteOperation: Serialize + Send + Sync {
     /// The fields that the command takes by position. The others are its options.
     const OPERANDS: &[&str] = &[];
 
-    fn run(&self, context: &AdminContext) -> impl Future<Output = Result<Self::Reply, AdminError>> + Send;
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError>;
 }

@@ -4,6 +4,7 @@ use account::Change;
 use account::api::metadata::Annotation;
 use account::handle::AccountHandle;
 use account::snapshot::metadata::MetadataKey;
+use async_trait::async_trait;
 use auth::app_password::{AppPassword, SERVICES};
 use auth::{AppAccess, UserRecord};
 use schemars::JsonSchema;
@@ -32,6 +33,7 @@ pub(crate) struct NewPassword {
     pub(crate) password: String,
 }
 
+#[async_trait]
 impl AccountOperation for AddPassword {
     type Reply = NewPassword;
     const COMMAND: &str = "password add";
@@ -84,6 +86,7 @@ pub(crate) struct PasswordRevoked {
     pub(crate) revoked: String,
 }
 
+#[async_trait]
 impl AccountOperation for RevokePassword {
     type Reply = PasswordRevoked;
     const COMMAND: &str = "password revoke";
@@ -113,6 +116,7 @@ pub(crate) struct PasswordEntry {
     pub(crate) expires: Option<i64>,
 }
 
+#[async_trait]
 impl AccountOperation for ListPasswords {
     type Reply = Vec<PasswordEntry>;
     const COMMAND: &str = "password list";
@@ -132,6 +136,7 @@ impl AccountOperation for ListPasswords {
 #[derive(Serialize)]
 pub(crate) struct PasswordsForLogin;
 
+#[async_trait]
 impl AccountOperation for PasswordsForLogin {
     type Reply = Vec<AppPassword>;
     const COMMAND: &str = "password list --for-login";

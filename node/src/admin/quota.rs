@@ -2,6 +2,7 @@
 
 use account::handle::AccountHandle;
 use account::snapshot::quota::QuotaAmount;
+use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +27,7 @@ pub(crate) struct ResourceUsage {
 #[derive(Serialize)]
 pub(crate) struct GetQuota;
 
+#[async_trait]
 impl AccountOperation for GetQuota {
     type Reply = QuotaUsage;
     const COMMAND: &str = "quota get";
@@ -39,6 +41,7 @@ impl AccountOperation for GetQuota {
 #[derive(Serialize)]
 pub(crate) struct RecalcQuota;
 
+#[async_trait]
 impl AccountOperation for RecalcQuota {
     type Reply = QuotaUsage;
     const COMMAND: &str = "quota recalc";

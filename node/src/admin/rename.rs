@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use auth::{UserName, UserRecord};
 use catalog::{AccountRecord, Entry, NamingCause};
 use model::user::account_id;
@@ -31,6 +32,7 @@ pub(crate) struct AccountRenamed {
     pub(crate) pending_sites: Vec<String>,
 }
 
+#[async_trait]
 impl AccountOperation for RenameAccount {
     type Reply = AccountRenamed;
     const COMMAND: &str = "account rename";

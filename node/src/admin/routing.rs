@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use auth::UserRecord;
+use futures::future::BoxFuture;
 use model::ownership::OwnerNode;
 use model::user::account_id;
 use rpc::admin::{self, Call, CommandForwardError, Declined, ForwardContext};
@@ -133,16 +134,18 @@ pub(crate) fn forwarded_call(arguments: Vec<String>) -> Call {
     Call { arguments, forwarded: Some(ForwardContext::default()) }
 }
 
-async fn ask(running: &NodeContext, node: u8, call: &Call) -> Result<Vec<u8>, AskError> {
-    let channel =
-        running.services.router.channel(node).ok_or_else(|| AskError::Failed(unknown_node(node)))?;
-    match admin::begin(channel, call, NODE_REPLY_TIMEOUT).await {
-        Ok(started) => {
-            wire::collect(started.run(None)).await.map_err(|error| AskError::Failed(error.message))
+fn ask<'a>(running: &'a NodeContext, node: u8, call: &'a Call) -> BoxFuture<'a, Result<Vec<u8>, AskError>> {
+    Box::pin(async move {
+        let channel =
+            running.services.router.channel(node).ok_or_else(|| AskError::Failed(unknown_node(node)))?;
+        match admin::begin(channel, call, NODE_REPLY_TIMEOUT).await {
+            Ok(started) => {
+                wire::collect(started.run(None)).await.map_err(|error| AskError::Failed(error.message))
+            }
+            Err(CommandForwardError::Declined(Declined::Unavailable(why))) => Err(AskError::Declined(why)),
+            Err(error) => Err(AskError::Failed(error.to_string())),
         }
-        Err(CommandForwardError::Declined(Declined::Unavailable(why))) => Err(AskError::Declined(why)),
-        Err(error) => Err(AskError::Failed(error.to_string())),
-    }
+    })
 }
 
 pub(crate) fn is_local(running: &NodeContext, record: &UserRecord) -> bool {
@@ -157,62 +160,64 @@ pub(crate) enum CommandPlacement {
 
 /// Finds the account's owner and has it admit the command. Retries if ownership changes or the owner is
 /// unreachable.
-pub(crate) async fn begin(
-    running: &NodeContext,
-    record: &UserRecord,
-    call: &Call,
-) -> Result<CommandPlacement, AdminError> {
-    if is_local(running, record) {
-        return Ok(CommandPlacement::Local);
-    }
+pub(crate) fn begin<'a>(
+    running: &'a NodeContext,
+    record: &'a UserRecord,
+    call: &'a Call,
+) -> BoxFuture<'a, Result<CommandPlacement, AdminError>> {
+    Box::pin(async move {
+        if is_local(running, record) {
+            return Ok(CommandPlacement::Local);
+        }
 
-    let router = &running.services.router;
-    let account = account_id(&record.account);
-    let user = record.user.as_str();
-    let until: Instant = time::now() + OWNER_WAIT;
-    let mut not_owners = 0;
+        let router = &running.services.router;
+        let account = account_id(&record.account);
+        let user = record.user.as_str();
+        let until: Instant = time::now() + OWNER_WAIT;
+        let mut not_owners = 0;
 
-    loop {
-        let route = router.wait_for_owner(account, until).await;
-        let node = match route.map_err(|why| AdminError::try_again(format!("{user}: {why}")))? {
-            AccountRoute::Local => return Ok(CommandPlacement::Local),
-            AccountRoute::Node(node) => node,
-        };
-        let started = match router.channel(node) {
-            Some(channel) => admin::begin(channel, call, ADMIT_WAIT).await,
-            None => Err(CommandForwardError::Unreachable(unknown_node(node))),
-        };
+        loop {
+            let route = router.wait_for_owner(account, until).await;
+            let node = match route.map_err(|why| AdminError::try_again(format!("{user}: {why}")))? {
+                AccountRoute::Local => return Ok(CommandPlacement::Local),
+                AccountRoute::Node(node) => node,
+            };
+            let started = match router.channel(node) {
+                Some(channel) => admin::begin(channel, call, ADMIT_WAIT).await,
+                None => Err(CommandForwardError::Unreachable(unknown_node(node))),
+            };
 
-        let failed = |why: &dyn std::fmt::Display| {
-            AdminError::try_again(format!("{user}: node {node} owns this account, but {why}"))
-        };
-        match started {
-            Ok(started) => return Ok(CommandPlacement::At(node, Box::new(started))),
-            Err(CommandForwardError::Declined(Declined::NotOwner(version))) => {
-                router.count_retry("not_owner");
-                // The new owner may be the last to learn of its bucket. If its map is behind ours, wait and
-                // do not count the attempt.
-                let behind = *router.version().borrow() > version;
-                not_owners += u32::from(!behind);
-                if not_owners > NOT_OWNER_MAX || time::now() >= until {
-                    return Err(failed(&"denies ownership"));
+            let failed = |why: &dyn std::fmt::Display| {
+                AdminError::try_again(format!("{user}: node {node} owns this account, but {why}"))
+            };
+            match started {
+                Ok(started) => return Ok(CommandPlacement::At(node, Box::new(started))),
+                Err(CommandForwardError::Declined(Declined::NotOwner(version))) => {
+                    router.count_retry("not_owner");
+                    // The new owner may be the last to learn of its bucket. If its map is behind ours, wait and
+                    // do not count the attempt.
+                    let behind = *router.version().borrow() > version;
+                    not_owners += u32::from(!behind);
+                    if not_owners > NOT_OWNER_MAX || time::now() >= until {
+                        return Err(failed(&"denies ownership"));
+                    }
+
+                    if behind {
+                        tokio::time::sleep(BEHIND_WAIT).await;
+                    }
+                    router.catch_up(version).await;
                 }
-
-                if behind {
-                    tokio::time::sleep(BEHIND_WAIT).await;
+                Err(CommandForwardError::Declined(Declined::Unavailable(why))) => {
+                    return Err(AdminError::try_again(format!("node {node}: {why}")));
                 }
-                router.catch_up(version).await;
-            }
-            Err(CommandForwardError::Declined(Declined::Unavailable(why))) => {
-                return Err(AdminError::try_again(format!("node {node}: {why}")));
-            }
-            Err(error @ CommandForwardError::Refused(_)) => return Err(failed(&error)),
-            Err(error @ CommandForwardError::Unreachable(_)) => {
-                router.count_retry("unreachable");
-                if !router.wait_to_retry(until).await {
-                    return Err(failed(&error));
+                Err(error @ CommandForwardError::Refused(_)) => return Err(failed(&error)),
+                Err(error @ CommandForwardError::Unreachable(_)) => {
+                    router.count_retry("unreachable");
+                    if !router.wait_to_retry(until).await {
+                        return Err(failed(&error));
+                    }
                 }
             }
         }
-    }
+    })
 }

@@ -4,6 +4,7 @@ use account::Change;
 use account::api::scripts::{EditScript, SCRIPT_BYTES_MAX};
 use account::handle::AccountHandle;
 use account::snapshot::scripts::ScriptName;
+use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,7 @@ pub(crate) struct ScriptEntry {
     pub(crate) bytes: usize,
 }
 
+#[async_trait]
 impl AccountOperation for ListScripts {
     type Reply = ScriptList;
     const COMMAND: &str = "sieve list";
@@ -61,6 +63,7 @@ pub(crate) struct ScriptText {
     pub(crate) bytes: Vec<u8>,
 }
 
+#[async_trait]
 impl AccountOperation for GetScript {
     type Reply = ScriptText;
     const COMMAND: &str = "sieve get";
@@ -86,6 +89,7 @@ pub(crate) struct ScriptStored {
     pub(crate) activated: bool,
 }
 
+#[async_trait]
 impl AccountOperation for PutScript {
     type Reply = ScriptStored;
     const COMMAND: &str = "sieve put";
@@ -117,6 +121,7 @@ pub(crate) struct ScriptActivated {
     pub(crate) active: Option<String>,
 }
 
+#[async_trait]
 impl AccountOperation for ActivateScript {
     type Reply = ScriptActivated;
     const COMMAND: &str = "sieve activate";
@@ -144,6 +149,7 @@ pub(crate) struct ScriptDeleted {
     pub(crate) deleted: String,
 }
 
+#[async_trait]
 impl AccountOperation for DeleteScript {
     type Reply = ScriptDeleted;
     const COMMAND: &str = "sieve delete";

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use async_trait::async_trait;
 use model::wildcard;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,7 @@ pub(crate) struct SessionEntry {
     pub(crate) via: Option<ProxyLink>,
 }
 
+#[async_trait]
 impl SiteOperation for ListSessions {
     type Reply = Vec<SessionEntry>;
     const COMMAND: &str = "who";
@@ -110,6 +112,7 @@ pub(crate) struct EndedSessions {
     ended: BTreeSet<String>,
 }
 
+#[async_trait]
 impl SiteOperation for KickUser {
     type Reply = KickReply;
     const COMMAND: &str = "kick";

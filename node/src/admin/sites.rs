@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use replication::status::SiteStatus;
 use schemars::JsonSchema;
 use serde::de::IgnoredAny;
@@ -37,6 +38,7 @@ pub(crate) struct NodePeers {
     pub(crate) sites: Vec<SiteStatus>,
 }
 
+#[async_trait]
 impl SiteOperation for GetReplicationStatus {
     type Reply = ReplicationStatus;
     const COMMAND: &str = "replication status";
@@ -115,6 +117,7 @@ pub(crate) struct SiteRole {
 #[derive(Serialize)]
 pub(crate) struct PromoteSite(pub(crate) RoleChange);
 
+#[async_trait]
 impl SiteOperation for PromoteSite {
     type Reply = SiteRole;
     const COMMAND: &str = "replication promote";
@@ -128,6 +131,7 @@ impl SiteOperation for PromoteSite {
 #[derive(Serialize)]
 pub(crate) struct DemoteSite(pub(crate) RoleChange);
 
+#[async_trait]
 impl SiteOperation for DemoteSite {
     type Reply = SiteRole;
     const COMMAND: &str = "replication demote";
@@ -201,6 +205,7 @@ pub(crate) struct PauseReplication {
     pub(crate) site: String,
 }
 
+#[async_trait]
 impl SiteOperation for PauseReplication {
     type Reply = PauseState;
     const COMMAND: &str = "replication pause";
@@ -216,6 +221,7 @@ pub(crate) struct ResumeReplication {
     pub(crate) site: String,
 }
 
+#[async_trait]
 impl SiteOperation for ResumeReplication {
     type Reply = PauseState;
     const COMMAND: &str = "replication resume";
@@ -259,6 +265,7 @@ pub(crate) struct ReplicationRetried {
     pub(crate) user: String,
 }
 
+#[async_trait]
 impl AccountOperation for RetryReplication {
     type Reply = ReplicationRetried;
     const COMMAND: &str = "replication retry";

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use account::Refused;
+use async_trait::async_trait;
 use dsync::address::ServerAddress;
 use dsync::imap::{Credentials, Secret};
 use dsync::report::Report;
@@ -49,6 +50,7 @@ pub(crate) struct SyncAccount {
     pub(crate) import_subscribe: bool,
 }
 
+#[async_trait]
 impl AccountOperation for SyncAccount {
     type Reply = Report;
     const COMMAND: &str = "dsync sync";

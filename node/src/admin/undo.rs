@@ -2,6 +2,7 @@
 
 use account::api::undo::UndoMailbox;
 use account::handle::AccountHandle;
+use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +51,7 @@ impl UndoRemovals {
     }
 }
 
+#[async_trait]
 impl AccountOperation for UndoRemovals {
     type Reply = RemovalsUndone;
     const COMMAND: &str = "undo";

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use auth::UserRecord;
+use futures::future::BoxFuture;
 use model::AccountId;
 
 use super::{AdminContext, AdminError, ErrorKind};
@@ -58,12 +59,18 @@ pub(crate) fn is_pattern(user: &str) -> bool {
 }
 
 impl AdminContext {
-    pub(crate) async fn target(&self, name: &str, lookup: UserLookup) -> Result<TargetUser, AdminError> {
-        let record = match lookup {
-            UserLookup::Current => self.find_user(name).await?,
-            UserLookup::EvenIfDeleted => self.find_even_if_deleted(name).await?,
-        };
-        Ok(TargetUser { name: name.to_owned(), record })
+    pub(crate) fn target<'a>(
+        &'a self,
+        name: &'a str,
+        lookup: UserLookup,
+    ) -> BoxFuture<'a, Result<TargetUser, AdminError>> {
+        Box::pin(async move {
+            let record = match lookup {
+                UserLookup::Current => self.find_user(name).await?,
+                UserLookup::EvenIfDeleted => self.find_even_if_deleted(name).await?,
+            };
+            Ok(TargetUser { name: name.to_owned(), record })
+        })
     }
 
     pub(crate) async fn find_even_if_deleted(&self, name: &str) -> Result<UserRecord, AdminError> {
@@ -80,31 +87,33 @@ impl AdminContext {
     }
 
     /// Finds a user, or an account without one, by its name or its id. Creates nothing.
-    pub(crate) async fn find_user(&self, name: &str) -> Result<UserRecord, AdminError> {
-        self.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
-        let services = &self.running.services;
-        let id = AccountId::parse_hex(name);
-        if id.is_some_and(|id| self.existing(id).is_none()) {
+    pub(crate) fn find_user<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<UserRecord, AdminError>> {
+        Box::pin(async move {
+            self.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
+            let services = &self.running.services;
+            let id = AccountId::parse_hex(name);
+            if id.is_some_and(|id| self.existing(id).is_none()) {
+                services.refresh_catalog().await.map_err(AdminError::try_again)?;
+            }
+            if let Some(entry) = id.and_then(|id| self.existing(id)) {
+                let found = self.user_of(&entry).await;
+                found.has_user.map_err(AdminError::try_again)?;
+                return Ok(found.record);
+            }
+
+            let missing = match services.auth.lookup(name).await {
+                Ok(Some(record)) => return Ok(record),
+                Ok(None) => AdminError::no_user(name),
+                Err(why) => AdminError::try_again(why),
+            };
+
+            // Another node may just have created or deleted the account.
             services.refresh_catalog().await.map_err(AdminError::try_again)?;
-        }
-        if let Some(entry) = id.and_then(|id| self.existing(id)) {
-            let found = self.user_of(&entry).await;
-            found.has_user.map_err(AdminError::try_again)?;
-            return Ok(found.record);
-        }
-
-        let missing = match services.auth.lookup(name).await {
-            Ok(Some(record)) => return Ok(record),
-            Ok(None) => AdminError::no_user(name),
-            Err(why) => AdminError::try_again(why),
-        };
-
-        // Another node may just have created or deleted the account.
-        services.refresh_catalog().await.map_err(AdminError::try_again)?;
-        match services.auth.lookup_or_removed(name).await {
-            Ok(Some(record)) if self.has_account(&record).await? => Ok(record),
-            Ok(_) | Err(_) => Err(missing),
-        }
+            match services.auth.lookup_or_removed(name).await {
+                Ok(Some(record)) if self.has_account(&record).await? => Ok(record),
+                Ok(_) | Err(_) => Err(missing),
+            }
+        })
     }
 
     /// Whether the user has an account in the catalog, or mail that the catalog has yet to learn of.

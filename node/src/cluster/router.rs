@@ -280,23 +280,25 @@ impl Router {
     }
 
     /// Waits for the account to have an owner.
-    pub async fn wait_for_owner(
+    pub fn wait_for_owner(
         &self,
         account: AccountId,
         until: Instant,
-    ) -> Result<AccountRoute, RoutingError> {
-        let mut version = self.owners.version();
-        loop {
-            version.borrow_and_update();
-            match self.owners.owner(account) {
-                OwnerNode::Local => return Ok(AccountRoute::Local),
-                OwnerNode::Node(node) => return Ok(AccountRoute::Node(node)),
-                OwnerNode::Unowned => self.owners.request_ownership(account),
+    ) -> BoxFuture<'_, Result<AccountRoute, RoutingError>> {
+        Box::pin(async move {
+            let mut version = self.owners.version();
+            loop {
+                version.borrow_and_update();
+                match self.owners.owner(account) {
+                    OwnerNode::Local => return Ok(AccountRoute::Local),
+                    OwnerNode::Node(node) => return Ok(AccountRoute::Node(node)),
+                    OwnerNode::Unowned => self.owners.request_ownership(account),
+                }
+                if !self.wait(&mut version, until).await {
+                    return Err(RoutingError::Unavailable("no node owns the account now".into()));
+                }
             }
-            if !self.wait(&mut version, until).await {
-                return Err(RoutingError::Unavailable("no node owns the account now".into()));
-            }
-        }
+        })
     }
 
     /// Opens a session at the account's owner, retrying if ownership changes.

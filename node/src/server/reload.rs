@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use config::{Config, LogLevel};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -43,6 +44,7 @@ pub(crate) struct ReloadReply {
     pub(crate) details: Reloaded,
 }
 
+#[async_trait]
 impl SiteOperation for ReloadConfig {
     type Reply = ReloadReply;
     const COMMAND: &str = "config reload";

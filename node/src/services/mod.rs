@@ -16,6 +16,7 @@ use auth::variables::Template;
 use auth::{Authenticator, UserRecord};
 use catalog::Generation;
 use codec::imap::MailboxNaming;
+use futures::future::BoxFuture;
 use model::AccountId;
 use model::ownership::OwnerNode;
 use model::user::account_id;
@@ -132,35 +133,37 @@ impl Services {
         self.directory.catalog.read().entry(&record.account).applied == generation
     }
 
-    async fn open_registered(
-        &self,
-        record: &UserRecord,
+    fn open_registered<'a>(
+        &'a self,
+        record: &'a UserRecord,
         mut account: Arc<Account>,
         only: Option<Generation>,
-    ) -> Result<Arc<Account>, AccountError> {
-        // A deletion that comes after this check retires the handle.
-        let check_generation = || match only {
-            Some(generation) if !self.has_generation(record, generation) => Err(AccountError::Deleted),
-            Some(_) | None => Ok(()),
-        };
+    ) -> BoxFuture<'a, Result<Arc<Account>, AccountError>> {
+        Box::pin(async move {
+            // A deletion that comes after this check retires the handle.
+            let check_generation = || match only {
+                Some(generation) if !self.has_generation(record, generation) => Err(AccountError::Deleted),
+                Some(_) | None => Ok(()),
+            };
 
-        check_generation()?;
-        if let Err(error) = account.ensure_open().await {
-            // Boxed, because every session has a place for this future.
-            let is_refilled = error.is_loss() && Box::pin(self.refill_older_home(&account)).await;
-            if !is_refilled && !Box::pin(self.may_open_again(record, &account)).await {
-                return Err(error);
-            }
-            account = self.unopened(record).await?;
             check_generation()?;
-            account.ensure_open().await?;
-        }
+            if let Err(error) = account.ensure_open().await {
+                // Boxed, because every open would otherwise allocate room for these rare steps.
+                let is_refilled = error.is_loss() && Box::pin(self.refill_older_home(&account)).await;
+                if !is_refilled && !Box::pin(self.may_open_again(record, &account)).await {
+                    return Err(error);
+                }
+                account = self.unopened(record).await?;
+                check_generation()?;
+                account.ensure_open().await?;
+            }
 
-        account.begin_peer_wait();
-        if !account.is_public() {
-            self.quotas.apply(&account, record.user.as_str(), &record.extra);
-        }
-        Ok(account)
+            account.begin_peer_wait();
+            if !account.is_public() {
+                self.quotas.apply(&account, record.user.as_str(), &record.extra);
+            }
+            Ok(account)
+        })
     }
 
     /// Whether the account is being handed over or is not owned by this node.
@@ -169,23 +172,30 @@ impl Services {
     }
 
     /// Opens a user's account for a session or a delivery.
-    pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
-        self.registry.replicator().await_catalogs().await?;
-        let account = self.unopened(record).await?;
-        account.check_not_restoring().await?;
+    pub fn open<'a>(&'a self, record: &'a UserRecord) -> BoxFuture<'a, Result<Arc<Account>, AccountError>> {
+        Box::pin(async move {
+            self.registry.replicator().await_catalogs().await?;
+            let account = self.unopened(record).await?;
+            account.check_not_restoring().await?;
 
-        let account = self.open_registered(record, account, None).await?;
-        account.agree_on_mailboxes(IfArriving::Refuse).await?;
-        // A restore may have begun during those waits.
-        account.check_not_restoring().await?;
-        Ok(account)
+            let account = self.open_registered(record, account, None).await?;
+            account.agree_on_mailboxes(IfArriving::Refuse).await?;
+            // A restore may have begun during those waits.
+            account.check_not_restoring().await?;
+            Ok(account)
+        })
     }
 
     /// Like [`Self::open`], but an operator also gets an account that is still arriving from a peer site.
-    pub async fn open_for_command(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
-        let account = self.open_replica(record).await?;
-        account.agree_on_mailboxes(IfArriving::Proceed).await?;
-        Ok(account)
+    pub fn open_for_command<'a>(
+        &'a self,
+        record: &'a UserRecord,
+    ) -> BoxFuture<'a, Result<Arc<Account>, AccountError>> {
+        Box::pin(async move {
+            let account = self.open_replica(record).await?;
+            account.agree_on_mailboxes(IfArriving::Proceed).await?;
+            Ok(account)
+        })
     }
 }
 
@@ -198,12 +208,17 @@ impl Services {
     }
 
     /// Returns the registry entry of a user's account without opening the account.
-    pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
-        self.wait_for_search(account_id(&record.account)).await?;
-        let settled =
-            self.settle_for(record).await.map_err(|why| AccountError::Unsettled(why.to_string()))?;
-        self.directory.check_name(record.user.as_str(), &record.account)?;
-        self.registered(settled.as_ref().unwrap_or(record)).await
+    pub fn unopened<'a>(
+        &'a self,
+        record: &'a UserRecord,
+    ) -> BoxFuture<'a, Result<Arc<Account>, AccountError>> {
+        Box::pin(async move {
+            self.wait_for_search(account_id(&record.account)).await?;
+            let settled =
+                self.settle_for(record).await.map_err(|why| AccountError::Unsettled(why.to_string()))?;
+            self.directory.check_name(record.user.as_str(), &record.account)?;
+            self.registered(settled.as_ref().unwrap_or(record)).await
+        })
     }
 
     /// Like [`Self::unopened`], but leaves a pending deletion or rename as it is.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use account::api::replication::{BlockedRemoval, SyncStatus};
 use dsync::Report;
+use futures::future::BoxFuture;
 use model::VersionVector;
 use serde::Serialize;
 
@@ -55,71 +56,77 @@ impl SyncBacklog {
 impl Replicator {
     /// Returns the removals in the peer's state that the removal guard blocked (R-L3G). With `approve`, they
     /// are accepted the next time that state arrives.
-    pub async fn guarded_removals(
-        &self,
-        account: &Arc<dyn Replica>,
-        site: &str,
+    pub fn guarded_removals<'a>(
+        &'a self,
+        account: &'a Arc<dyn Replica>,
+        site: &'a str,
         approve: bool,
-    ) -> Result<Vec<BlockedRemoval>, ReplicationError> {
-        let site =
-            self.slot_of(site).ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
-        let blocked = account.blocked_removals(site, approve).await?;
-        if approve && !blocked.is_empty() {
-            let user = account.user();
-            let site = self.site_name(site);
-            tracing::warn!(target: AUDIT, user, site, "an operator overrode the removal guard; messages that the peer site lacks will also \
+    ) -> BoxFuture<'a, Result<Vec<BlockedRemoval>, ReplicationError>> {
+        Box::pin(async move {
+            let site =
+                self.slot_of(site).ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
+            let blocked = account.blocked_removals(site, approve).await?;
+            if approve && !blocked.is_empty() {
+                let user = account.user();
+                let site = self.site_name(site);
+                tracing::warn!(target: AUDIT, user, site, "an operator overrode the removal guard; messages that the peer site lacks will also \
              be removed here");
-        }
-        Ok(blocked)
+            }
+            Ok(blocked)
+        })
     }
 
     /// Queries a peer for the account's backlog in both directions. The error is a message for the operator.
-    pub async fn backlog(
-        self: &Arc<Self>,
-        account: &Arc<dyn Replica>,
-        site: &str,
-    ) -> Result<(SyncBacklog, ProbeCost), ReplicationError> {
-        let began = time::now();
-        let peer = self.peers.iter().find(|peer| peer.name == site);
-        let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
+    pub fn backlog<'a>(
+        self: &'a Arc<Self>,
+        account: &'a Arc<dyn Replica>,
+        site: &'a str,
+    ) -> BoxFuture<'a, Result<(SyncBacklog, ProbeCost), ReplicationError>> {
+        Box::pin(async move {
+            let began = time::now();
+            let peer = self.peers.iter().find(|peer| peer.name == site);
+            let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
 
-        let SyncStatus { version: here, pending_bodies } = account.sync_status().await?;
-        let PeerProbe { seen: there, pending_bodies: awaited_there, round_trips, .. } =
-            probe_peer(self, peer, account, &here).await?;
-        let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+            let SyncStatus { version: here, pending_bodies } = account.sync_status().await?;
+            let PeerProbe { seen: there, pending_bodies: awaited_there, round_trips, .. } =
+                probe_peer(self, peer, account, &here).await?;
+            let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
 
-        let level = SyncBacklog {
-            to_send: ops_ahead(&here, &there),
-            to_receive: ops_ahead(&there, &here),
-            awaited_there: awaited_there.len(),
-            awaited_here: pending_bodies.len(),
-            seen_there: there,
-        };
-        Ok((level, ProbeCost { round_trips, took_us }))
+            let level = SyncBacklog {
+                to_send: ops_ahead(&here, &there),
+                to_receive: ops_ahead(&there, &here),
+                awaited_there: awaited_there.len(),
+                awaited_here: pending_bodies.len(),
+                seen_there: there,
+            };
+            Ok((level, ProbeCost { round_trips, took_us }))
+        })
     }
 
     /// Reports what a sync would change for users, first locally and then at the peer. The error is a message
     /// for the operator.
-    pub async fn plan(
-        self: &Arc<Self>,
-        account: &Arc<dyn Replica>,
-        site: &str,
-    ) -> Result<[SitePlan; 2], ReplicationError> {
-        let peer = self.peers.iter().find(|peer| peer.name == site);
-        let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
+    pub fn plan<'a>(
+        self: &'a Arc<Self>,
+        account: &'a Arc<dyn Replica>,
+        site: &'a str,
+    ) -> BoxFuture<'a, Result<[SitePlan; 2], ReplicationError>> {
+        Box::pin(async move {
+            let peer = self.peers.iter().find(|peer| peer.name == site);
+            let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
 
-        let state = account.state().await?;
-        let mut there = probe_peer(self, peer, account, state.version()).await?;
-        let reports = compare::plan(&mut there.call, peer, *state, &there.seen).await;
-        let [here, there] = reports?;
+            let state = account.state().await?;
+            let mut there = probe_peer(self, peer, account, state.version()).await?;
+            let reports = compare::plan(&mut there.call, peer, *state, &there.seen).await;
+            let [here, there] = reports?;
 
-        let refused_here = peer.policy.user_refusal(account.user()).map(str::to_owned);
-        let stream = peer.streams.lock().get(&account.id()).cloned();
-        let refused_there = stream.and_then(|stream| stream.lag(time::unix_us() / 1000)?.error);
-        Ok([
-            SitePlan { refused: refused_here, report: here },
-            SitePlan { refused: refused_there, report: there },
-        ])
+            let refused_here = peer.policy.user_refusal(account.user()).map(str::to_owned);
+            let stream = peer.streams.lock().get(&account.id()).cloned();
+            let refused_there = stream.and_then(|stream| stream.lag(time::unix_us() / 1000)?.error);
+            Ok([
+                SitePlan { refused: refused_here, report: here },
+                SitePlan { refused: refused_there, report: there },
+            ])
+        })
     }
 }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use catalog::{AccountRecord, Entry, Generation, coding};
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use model::SiteId;
 use model::user::UserName;
@@ -47,16 +48,19 @@ impl ExchangeState {
 impl Replicator {
     /// Has the peers carry out the deletion or rename that the catalog records for this account. Returns the sites
     /// that have not confirmed it, with the reasons. They get it later.
-    pub async fn announce(&self, key: &UserName) -> Vec<(String, ReplicationError)> {
-        let Some(host) = self.host.get() else { return Vec::new() };
-        let entry = &host.catalog().read().entry(key);
+    pub fn announce<'a>(&'a self, key: &'a UserName) -> BoxFuture<'a, Vec<(String, ReplicationError)>> {
+        Box::pin(async move {
+            let Some(host) = self.host.get() else { return Vec::new() };
+            let entry = &host.catalog().read().entry(key);
 
-        let mut calls = Vec::new();
-        for peer in self.peers.iter().filter(|peer| peer.policy.sends_record(entry)) {
-            calls
-                .push(async move { Some((peer.name.clone(), self.push(&**host, peer, entry).await.err()?)) });
-        }
-        join_all(calls).await.into_iter().flatten().collect()
+            let mut calls = Vec::new();
+            for peer in self.peers.iter().filter(|peer| peer.policy.sends_record(entry)) {
+                calls.push(
+                    async move { Some((peer.name.clone(), self.push(&**host, peer, entry).await.err()?)) },
+                );
+            }
+            join_all(calls).await.into_iter().flatten().collect()
+        })
     }
 
     /// Does nothing if the peer has confirmed the record's deletions and renames.

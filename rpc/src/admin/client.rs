@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -88,20 +89,23 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
-    pub async fn connect(path: &Path) -> Result<Self, ConnectError> {
-        let stream = socket::connect(path).await.map_err(|error| connect_error(path, &error))?;
-        // Hand out the stream only once, so that tonic cannot reconnect silently.
-        let stream: Arc<Mutex<Option<UnixStream>>> = Arc::new(Mutex::new(Some(stream)));
-        let connector = tower::service_fn(move |_: Uri| {
-            let stream = stream.lock().take();
-            async move { stream.map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)) }
-        });
-        let channel = Endpoint::from_static("http://admin.socket").connect_with_connector(connector).await;
-        let failed = |error: tonic::transport::Error| ConnectError::Failed {
-            path: path.to_owned(),
-            why: error.to_string(),
-        };
-        Ok(Self { client: admin_client::AdminClient::new(channel.map_err(failed)?) })
+    pub fn connect(path: &Path) -> BoxFuture<'_, Result<Self, ConnectError>> {
+        Box::pin(async move {
+            let stream = socket::connect(path).await.map_err(|error| connect_error(path, &error))?;
+            // Hand out the stream only once, so that tonic cannot reconnect silently.
+            let stream: Arc<Mutex<Option<UnixStream>>> = Arc::new(Mutex::new(Some(stream)));
+            let connector = tower::service_fn(move |_: Uri| {
+                let stream = stream.lock().take();
+                async move { stream.map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)) }
+            });
+            let channel =
+                Endpoint::from_static("http://admin.socket").connect_with_connector(connector).await;
+            let failed = |error: tonic::transport::Error| ConnectError::Failed {
+                path: path.to_owned(),
+                why: error.to_string(),
+            };
+            Ok(Self { client: admin_client::AdminClient::new(channel.map_err(failed)?) })
+        })
     }
 
     /// Starts a command. `input` is read as fast as the command consumes it. Pass `tokio::io::empty()` for no

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
@@ -139,17 +140,19 @@ pub struct RemoteCommand {
 }
 
 /// Asks a node to run a command. `within` limits the wait for admission, not the command's run time.
-pub async fn begin(
+pub fn begin(
     channel: Channel,
     call: &Call,
     within: Duration,
-) -> Result<RemoteCommand, CommandForwardError> {
-    match tokio::time::timeout(within, request_admission(channel, call)).await {
-        Ok(started) => started,
-        Err(_) => {
-            Err(CommandForwardError::Unreachable(format!("no answer within {} s", within.as_secs_f32())))
+) -> BoxFuture<'_, Result<RemoteCommand, CommandForwardError>> {
+    Box::pin(async move {
+        match tokio::time::timeout(within, request_admission(channel, call)).await {
+            Ok(started) => started,
+            Err(_) => {
+                Err(CommandForwardError::Unreachable(format!("no answer within {} s", within.as_secs_f32())))
+            }
         }
-    }
+    })
 }
 
 async fn request_admission(channel: Channel, call: &Call) -> Result<RemoteCommand, CommandForwardError> {

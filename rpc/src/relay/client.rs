@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
@@ -42,15 +43,19 @@ fn client(channel: Channel) -> RelayClient<Channel> {
 }
 
 /// Opens a session on the owner. `within` limits the wait for admission, not the session's length.
-pub async fn proxy_session(
+pub fn proxy_session(
     channel: Channel,
     open: &RelayOpen,
     within: Duration,
-) -> Result<Pipe, RelayOpenError> {
-    match tokio::time::timeout(within, request_admission(channel, open)).await {
-        Ok(begun) => begun,
-        Err(_) => Err(RelayOpenError::Unreachable(format!("no answer within {} s", within.as_secs_f32()))),
-    }
+) -> BoxFuture<'_, Result<Pipe, RelayOpenError>> {
+    Box::pin(async move {
+        match tokio::time::timeout(within, request_admission(channel, open)).await {
+            Ok(begun) => begun,
+            Err(_) => {
+                Err(RelayOpenError::Unreachable(format!("no answer within {} s", within.as_secs_f32())))
+            }
+        }
+    })
 }
 
 async fn request_admission(channel: Channel, open: &RelayOpen) -> Result<Pipe, RelayOpenError> {
@@ -85,29 +90,33 @@ fn open_error(status: &Status) -> RelayOpenError {
 }
 
 /// Forwards a delivery to the node that owns the recipients' accounts.
-pub async fn deliver(
+pub fn deliver(
     channel: Channel,
     envelope: &Envelope,
     within: Duration,
-) -> Result<Delivered, DeliverError> {
-    let answered = tokio::time::timeout(within, client(channel).deliver(envelope.to_wire())).await;
-    let delivered = match answered {
-        Ok(Ok(delivered)) => delivered.into_inner(),
-        Ok(Err(status)) if is_refusal(&status) => {
-            return Err(DeliverError::NotStored(status.message().to_owned()));
+) -> BoxFuture<'_, Result<Delivered, DeliverError>> {
+    Box::pin(async move {
+        let answered = tokio::time::timeout(within, client(channel).deliver(envelope.to_wire())).await;
+        let delivered = match answered {
+            Ok(Ok(delivered)) => delivered.into_inner(),
+            Ok(Err(status)) if is_refusal(&status) => {
+                return Err(DeliverError::NotStored(status.message().to_owned()));
+            }
+            Ok(Err(status)) if is_connect_error(&status) => {
+                return Err(DeliverError::NotStored(text(&status)));
+            }
+            Ok(Err(status)) => return Err(DeliverError::Unknown(text(&status))),
+            Err(_) => return Err(DeliverError::Unknown(format!("no reply within {} s", within.as_secs()))),
+        };
+        let outcomes: Vec<_> = delivered.outcomes.into_iter().map(Outcome::from_wire).collect();
+        if outcomes.len() == envelope.recipients.len() {
+            Ok(Delivered { outcomes, accepts_inline: delivered.accepts_inline })
+        } else {
+            Err(DeliverError::Unknown(
+                "the number of outcomes does not match the number of recipients".to_owned(),
+            ))
         }
-        Ok(Err(status)) if is_connect_error(&status) => return Err(DeliverError::NotStored(text(&status))),
-        Ok(Err(status)) => return Err(DeliverError::Unknown(text(&status))),
-        Err(_) => return Err(DeliverError::Unknown(format!("no reply within {} s", within.as_secs()))),
-    };
-    let outcomes: Vec<_> = delivered.outcomes.into_iter().map(Outcome::from_wire).collect();
-    if outcomes.len() == envelope.recipients.len() {
-        Ok(Delivered { outcomes, accepts_inline: delivered.accepts_inline })
-    } else {
-        Err(DeliverError::Unknown(
-            "the number of outcomes does not match the number of recipients".to_owned(),
-        ))
-    }
+    })
 }
 
 /// True if the call failed while connecting, so the request was never sent.

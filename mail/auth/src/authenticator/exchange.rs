@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use futures::future::BoxFuture;
+
 use super::login::LoginNames;
 use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits};
 use crate::mechanism::{Mechanism, SaslMachine, SaslStep};
@@ -32,37 +34,46 @@ pub enum SaslProgress {
 impl Authenticator {
     /// Starts a SASL exchange. `initial` is the decoded initial response. Returns `None` if the mechanism is
     /// not configured.
-    pub async fn begin(
-        &self,
-        mechanism: &str,
-        initial: Option<&[u8]>,
+    pub fn begin<'a>(
+        &'a self,
+        mechanism: &'a str,
+        initial: Option<&'a [u8]>,
         facts: LoginContext,
         now: Instant,
-    ) -> Option<(SaslExchange, SaslProgress)> {
-        let mechanism =
-            Mechanism::from_name(mechanism).filter(|mechanism| self.mechanisms.contains(mechanism))?;
-        let loopback = self.is_local(facts.sender());
-        let forbidden = mechanism.is_plaintext() && !self.plaintext_allowed(facts.tls, loopback);
+    ) -> BoxFuture<'a, Option<(SaslExchange, SaslProgress)>> {
+        Box::pin(async move {
+            let mechanism =
+                Mechanism::from_name(mechanism).filter(|mechanism| self.mechanisms.contains(mechanism))?;
+            let loopback = self.is_local(facts.sender());
+            let forbidden = mechanism.is_plaintext() && !self.plaintext_allowed(facts.tls, loopback);
 
-        let (machine, step) = SaslMachine::start(mechanism, initial);
-        let mut exchange =
-            SaslExchange { machine, mechanism, refusal: None, facts, user: String::new(), entry: None };
-        if forbidden {
-            let checked = self.conclude(LoginOutcome::PlaintextForbidden, "", &facts, now);
-            return Some((exchange, SaslProgress::Finished(checked)));
-        }
+            let (machine, step) = SaslMachine::start(mechanism, initial);
+            let mut exchange =
+                SaslExchange { machine, mechanism, refusal: None, facts, user: String::new(), entry: None };
+            if forbidden {
+                let checked = self.conclude(LoginOutcome::PlaintextForbidden, "", &facts, now);
+                return Some((exchange, SaslProgress::Finished(checked)));
+            }
 
-        let progress = self.advance(&mut exchange, step, now).await;
-        Some((exchange, progress))
+            let progress = self.advance(&mut exchange, step, now).await;
+            Some((exchange, progress))
+        })
     }
 
     /// Continues the exchange with the client's decoded response to the last challenge.
-    pub async fn step(&self, exchange: &mut SaslExchange, response: &[u8], now: Instant) -> SaslProgress {
-        if let Some(verdict) = exchange.refusal.take() {
-            return SaslProgress::Finished(verdict);
-        }
-        let step = exchange.machine.respond(response);
-        self.advance(exchange, step, now).await
+    pub fn step<'a>(
+        &'a self,
+        exchange: &'a mut SaslExchange,
+        response: &'a [u8],
+        now: Instant,
+    ) -> BoxFuture<'a, SaslProgress> {
+        Box::pin(async move {
+            if let Some(verdict) = exchange.refusal.take() {
+                return SaslProgress::Finished(verdict);
+            }
+            let step = exchange.machine.respond(response);
+            self.advance(exchange, step, now).await
+        })
     }
 
     async fn advance(&self, exchange: &mut SaslExchange, step: SaslStep, now: Instant) -> SaslProgress {

@@ -6,6 +6,7 @@
 
 use std::time::Instant;
 
+use futures::future::BoxFuture;
 use model::user::UserName;
 
 use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits, record};
@@ -34,37 +35,45 @@ impl LoginNames<'_> {
 
 impl Authenticator {
     /// Checks a name and a password: IMAP LOGIN, POP3 USER and PASS, SASL PLAIN and LOGIN.
-    pub async fn login(
-        &self,
-        user: &str,
-        password: &Password,
-        facts: &LoginContext,
+    pub fn login<'a>(
+        &'a self,
+        user: &'a str,
+        password: &'a Password,
+        facts: &'a LoginContext,
         now: Instant,
-    ) -> LoginVerdict {
-        self.login_with(self.split_names(user), Mechanism::Plain, password, facts, now).await
+    ) -> BoxFuture<'a, LoginVerdict> {
+        Box::pin(async move {
+            self.login_with(self.split_names(user), Mechanism::Plain, password, facts, now).await
+        })
     }
 
     /// Checks an OAuth 2 token that comes without a user name, as in HTTP.
-    pub async fn login_by_token(
-        &self,
+    pub fn login_by_token<'a>(
+        &'a self,
         mechanism: Mechanism,
-        token: &Password,
-        facts: &LoginContext,
+        token: &'a Password,
+        facts: &'a LoginContext,
         now: Instant,
-    ) -> LoginVerdict {
-        let text = token.0.clone();
-        let named = self.resolve(move |users| {
-            users.passdbs.iter().find_map(|passdb| passdb.driver.token_user(&text).transpose()).transpose()
-        });
+    ) -> BoxFuture<'a, LoginVerdict> {
+        Box::pin(async move {
+            let text = token.0.clone();
+            let named = self.resolve(move |users| {
+                users
+                    .passdbs
+                    .iter()
+                    .find_map(|passdb| passdb.driver.token_user(&text).transpose())
+                    .transpose()
+            });
 
-        match named.await {
-            Ok(Some(user)) => {
-                self.login_with(LoginNames { user: &user, acting_as: None }, mechanism, token, facts, now)
-                    .await
+            match named.await {
+                Ok(Some(user)) => {
+                    self.login_with(LoginNames { user: &user, acting_as: None }, mechanism, token, facts, now)
+                        .await
+                }
+                Ok(None) => self.conclude(LoginOutcome::BadCredentials, "", facts, now),
+                Err(Unavailable(why)) => self.conclude(LoginOutcome::TemporaryFailure(why), "", facts, now),
             }
-            Ok(None) => self.conclude(LoginOutcome::BadCredentials, "", facts, now),
-            Err(Unavailable(why)) => self.conclude(LoginOutcome::TemporaryFailure(why), "", facts, now),
-        }
+        })
     }
 
     pub(super) async fn login_with(

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use model::user::UserName;
 use nfs_compat::Fs;
 use parking_lot::{Mutex, MutexGuard};
@@ -340,9 +341,11 @@ impl Authenticator {
     }
 
     /// Looks up a user without a password, for commands, replication and other nodes.
-    pub async fn lookup(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
-        let Some(user) = self.name(user) else { return Ok(None) };
-        Ok(self.resolve(move |users| users.find(&Lookup::internal(user))).await?.map(record))
+    pub fn lookup<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<Option<UserRecord>, Unavailable>> {
+        Box::pin(async move {
+            let Some(user) = self.name(user) else { return Ok(None) };
+            Ok(self.resolve(move |users| users.find(&Lookup::internal(user))).await?.map(record))
+        })
     }
 
     /// Looks up the user who claims `account` with `userdb_account`, or else `user`.
@@ -360,16 +363,25 @@ impl Authenticator {
 
     /// Like [`Self::lookup`], but a user who was removed from the databases gets the recorded home. Returns
     /// `None` if `user` is not a valid user name.
-    pub async fn lookup_or_removed(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
-        let Some(lookup) = self.name(user).map(Lookup::internal) else { return Ok(None) };
-        let entry = self.resolve(move |users| {
-            let listed =
-                users.userdbs.iter().map(|userdb| userdb.query(&lookup)).collect::<Result<Vec<_>, _>>()?;
-            let is_known = listed.iter().any(Option::is_some) || users.public_entry(&lookup.user).is_some();
-            let found = if is_known { users.find(&lookup)? } else { None };
-            found.map_or_else(|| users.removed_entry(&lookup.user), Ok)
-        });
-        Ok(Some(record(entry.await?)))
+    pub fn lookup_or_removed<'a>(
+        &'a self,
+        user: &'a str,
+    ) -> BoxFuture<'a, Result<Option<UserRecord>, Unavailable>> {
+        Box::pin(async move {
+            let Some(lookup) = self.name(user).map(Lookup::internal) else { return Ok(None) };
+            let entry = self.resolve(move |users| {
+                let listed = users
+                    .userdbs
+                    .iter()
+                    .map(|userdb| userdb.query(&lookup))
+                    .collect::<Result<Vec<_>, _>>()?;
+                let is_known =
+                    listed.iter().any(Option::is_some) || users.public_entry(&lookup.user).is_some();
+                let found = if is_known { users.find(&lookup)? } else { None };
+                found.map_or_else(|| users.removed_entry(&lookup.user), Ok)
+            });
+            Ok(Some(record(entry.await?)))
+        })
     }
 
     /// What the databases say of a name, whatever is in its store.

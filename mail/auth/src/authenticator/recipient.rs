@@ -3,6 +3,7 @@
 //! The whole address comes first, so that a user can be named `a+b`. A database that knows every name is no
 //! evidence of such a user.
 
+use futures::future::BoxFuture;
 use model::user::UserName;
 
 use super::users::UserResolver;
@@ -14,17 +15,20 @@ const NOBODY: &str = "-roost-probe";
 
 impl Authenticator {
     /// `bare` is the address without its detail, if it has one. `None` means that the mail may bounce.
-    pub async fn recipient(
-        &self,
-        address: &str,
-        bare: Option<&str>,
+    pub fn recipient<'a>(
+        &'a self,
+        address: &'a str,
+        bare: Option<&'a str>,
         service: &'static str,
-    ) -> Result<Option<UserRecord>, Unavailable> {
-        let names = [address].into_iter().chain(bare).filter_map(|name| self.client_name(name));
-        let format = self.recipient_format.as_ref().filter(|_| service == "lmtp");
-        let names = names.filter_map(|name| format.map_or(Some(name.clone()), |format| format.rename(name)));
-        let lookups = names.map(|name| Lookup::by_service(name, service)).collect();
-        self.resolve(move |users| users.recipient(lookups)).await
+    ) -> BoxFuture<'a, Result<Option<UserRecord>, Unavailable>> {
+        Box::pin(async move {
+            let names = [address].into_iter().chain(bare).filter_map(|name| self.client_name(name));
+            let format = self.recipient_format.as_ref().filter(|_| service == "lmtp");
+            let names =
+                names.filter_map(|name| format.map_or(Some(name.clone()), |format| format.rename(name)));
+            let lookups = names.map(|name| Lookup::by_service(name, service)).collect();
+            self.resolve(move |users| users.recipient(lookups)).await
+        })
     }
 }
 

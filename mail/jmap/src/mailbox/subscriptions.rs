@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use account::Change;
+use futures::future::BoxFuture;
 use model::MailboxName;
 use serde::{Deserialize, Serialize};
 
@@ -39,11 +40,13 @@ impl Account {
     }
 
     /// Stores what this account's user has changed as a guest of another.
-    pub async fn change_subscriptions(&self, changes: Vec<SubscriptionChange>) -> Result<()> {
-        for SubscriptionChange { name, on } in changes {
-            self.host.request(Change::Subscribe { name, on }.into()).await?;
-        }
-        Ok(())
+    pub fn change_subscriptions(&self, changes: Vec<SubscriptionChange>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            for SubscriptionChange { name, on } in changes {
+                self.host.request(Change::Subscribe { name, on }.into()).await?;
+            }
+            Ok(())
+        })
     }
 
     pub(super) fn set_guest_subscription(&self, name: MailboxName, on: bool) {

@@ -7,6 +7,7 @@ mod reference;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use crate::limits::RESPONSE_BYTES_MAX;
@@ -44,34 +45,40 @@ struct Run<'a> {
 }
 
 impl Request {
-    pub async fn run(self, accounts: &dyn Accounts, session_state: String) -> Value {
-        let has_created_ids = self.created_ids.is_some();
-        let mut run =
-            Run { accounts, created: self.created_ids.unwrap_or_default(), responses: Vec::new(), spent: 0 };
-        for (name, arguments, call_id) in self.method_calls {
-            let done = match session::has_method(&self.using, &name) {
-                true => run.call(&name, arguments, &call_id).await,
-                false => Err(ErrorKind::UnknownMethod
-                    .because("there is no such method among the capabilities in `using`")),
+    pub fn run(self, accounts: &dyn Accounts, session_state: String) -> BoxFuture<'_, Value> {
+        Box::pin(async move {
+            let has_created_ids = self.created_ids.is_some();
+            let mut run = Run {
+                accounts,
+                created: self.created_ids.unwrap_or_default(),
+                responses: Vec::new(),
+                spent: 0,
             };
-            if let Err(error) = done {
-                run.responses.push(Invocation {
-                    name: "error".to_owned(),
-                    arguments: error.to_json(),
-                    call_id,
-                });
+            for (name, arguments, call_id) in self.method_calls {
+                let done = match session::has_method(&self.using, &name) {
+                    true => run.call(&name, arguments, &call_id).await,
+                    false => Err(ErrorKind::UnknownMethod
+                        .because("there is no such method among the capabilities in `using`")),
+                };
+                if let Err(error) = done {
+                    run.responses.push(Invocation {
+                        name: "error".to_owned(),
+                        arguments: error.to_json(),
+                        call_id,
+                    });
+                }
             }
-        }
 
-        let as_list = |Invocation { name, arguments, call_id }| {
-            Value::Array(vec![name.into(), arguments, call_id.into()])
-        };
-        let mut response = json!({ "sessionState": session_state });
-        response["methodResponses"] = run.responses.into_iter().map(as_list).collect();
-        if has_created_ids {
-            response["createdIds"] = json!(run.created);
-        }
-        response
+            let as_list = |Invocation { name, arguments, call_id }| {
+                Value::Array(vec![name.into(), arguments, call_id.into()])
+            };
+            let mut response = json!({ "sessionState": session_state });
+            response["methodResponses"] = run.responses.into_iter().map(as_list).collect();
+            if has_created_ids {
+                response["createdIds"] = json!(run.created);
+            }
+            response
+        })
     }
 }
 

@@ -12,6 +12,7 @@ mod uid_wait;
 
 use account::api::AccountResponse;
 use account::{Change, Refused, Request};
+use futures::future::BoxFuture;
 use replication::host::Replica as _;
 use tokio::sync::oneshot;
 
@@ -29,67 +30,69 @@ impl Account {
     }
 
     /// Like [`Self::request`], for mail that this site has already and must not lose.
-    pub(crate) async fn request_even_on_standby(
+    pub(crate) fn request_even_on_standby(
         &self,
         mut request: Request,
-    ) -> Result<AccountResponse, Refused> {
-        let monitor = &self.shared.monitor;
-        let scan = request.scan();
-        if monitor.is_suspended() {
-            return self.reply_while_suspended(scan);
-        }
+    ) -> BoxFuture<'_, Result<AccountResponse, Refused>> {
+        Box::pin(async move {
+            let monitor = &self.shared.monitor;
+            let scan = request.scan();
+            if monitor.is_suspended() {
+                return self.reply_while_suspended(scan);
+            }
 
-        if let Some(answer) = self.wait_for_quorum(&request).await {
-            return answer;
-        }
-        self.wait_for_rollback_check(&request).await;
-        if let Some(response) = self.skip_rescan(&request) {
-            return Ok(response);
-        }
-        self.make_stable(&request).await;
-        if let Request::Change(Change::Grant { mailbox, grants }) = &mut request
-            && !grants.is_empty()
-        {
-            self.refresh_users().await?;
-            self.resolve_grantees(mailbox, grants).await?;
-        }
+            if let Some(answer) = self.wait_for_quorum(&request).await {
+                return answer;
+            }
+            self.wait_for_rollback_check(&request).await;
+            if let Some(response) = self.skip_rescan(&request) {
+                return Ok(response);
+            }
+            self.make_stable(&request).await;
+            if let Request::Change(Change::Grant { mailbox, grants }) = &mut request
+                && !grants.is_empty()
+            {
+                self.refresh_users().await?;
+                self.resolve_grantees(mailbox, grants).await?;
+            }
 
-        // The volume may have been suspended during those waits.
-        if monitor.is_suspended() {
-            return self.reply_while_suspended(scan);
-        }
-        let adds = request.added().is_some() || matches!(request, Request::Change(Change::Copy { .. }));
-        if adds && let Some(why) = self.shared.replicator.refusal(&self.user) {
-            return Err(Refused::Unavailable(why));
-        }
+            // The volume may have been suspended during those waits.
+            if monitor.is_suspended() {
+                return self.reply_while_suspended(scan);
+            }
+            let adds = request.added().is_some() || matches!(request, Request::Change(Change::Copy { .. }));
+            if adds && let Some(why) = self.shared.replicator.refusal(&self.user) {
+                return Err(Refused::Unavailable(why));
+            }
 
-        let waits = uid_wait::waits_for_uids(&request);
-        let (sender, answer) = oneshot::channel();
-        if !self.schedule(|queue| queue.waiting.push((request, sender))) {
-            let queue = self.queue.lock();
-            return Err(if queue.left || queue.is_retiring {
-                Refused::NotOwner
-            } else {
-                Refused::Unavailable("this node is stopping".into())
-            });
-        }
+            let waits = uid_wait::waits_for_uids(&request);
+            let (sender, answer) = oneshot::channel();
+            if !self.schedule(|queue| queue.waiting.push((request, sender))) {
+                let queue = self.queue.lock();
+                return Err(if queue.left || queue.is_retiring {
+                    Refused::NotOwner
+                } else {
+                    Refused::Unavailable("this node is stopping".into())
+                });
+            }
 
-        tokio::select! {
-            biased;
-            // The channel closes only if the owner died with the request, so the outcome is unknown.
-            answer = answer => match answer.unwrap_or(Err(Refused::Unknown)) {
-                Ok(response) if adds && !self.wait_for_peer_ack(&response).await => Err(Refused::Unknown),
-                Ok(response) if waits => Ok(self.wait_for_uids(response).await),
-                answer => {
-                    if matches!(answer, Err(Refused::NotStored(_) | Refused::NoSpace(_))) {
-                        monitor.report_write_failure();
+            tokio::select! {
+                biased;
+                // The channel closes only if the owner died with the request, so the outcome is unknown.
+                answer = answer => match answer.unwrap_or(Err(Refused::Unknown)) {
+                    Ok(response) if adds && !self.wait_for_peer_ack(&response).await => Err(Refused::Unknown),
+                    Ok(response) if waits => Ok(self.wait_for_uids(response).await),
+                    answer => {
+                        if matches!(answer, Err(Refused::NotStored(_) | Refused::NoSpace(_))) {
+                            monitor.report_write_failure();
+                        }
+                        answer
                     }
-                    answer
-                }
-            },
-            () = monitor.wait_suspended(), if scan.is_some() => self.reply_while_suspended(scan),
-            () = monitor.wait_abandoned() => Err(Refused::Unknown),
-        }
+                },
+                () = monitor.wait_suspended(), if scan.is_some() => self.reply_while_suspended(scan),
+                () = monitor.wait_abandoned() => Err(Refused::Unknown),
+            }
+        })
     }
 
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`

@@ -1,5 +1,6 @@
 //! Reads and verifies all backups. Damage stays in the verdict until a later check finds none.
 
+use async_trait::async_trait;
 use backup::{Checked, Error, IfMissing, Repository};
 use futures::StreamExt as _;
 use schemars::JsonSchema;
@@ -41,6 +42,7 @@ impl Verified {
     }
 }
 
+#[async_trait]
 impl SiteOperation for CheckBackups {
     type Reply = Report<Verified>;
     const COMMAND: &str = "backup check";

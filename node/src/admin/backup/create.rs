@@ -6,6 +6,7 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 
 use account::Refused;
+use async_trait::async_trait;
 use auth::UserRecord;
 use backup::{AccountKey, IfDiverged, IfMissing, Repository};
 use catalog::Entry;
@@ -68,6 +69,7 @@ pub(crate) struct BackUpAccount {
     pub(crate) force: bool,
 }
 
+#[async_trait]
 impl AccountOperation for BackUpAccount {
     type Reply = Created;
     const COMMAND: &str = "backup create";
@@ -113,6 +115,7 @@ pub(crate) struct BackUpSite {
     pub(crate) force: bool,
 }
 
+#[async_trait]
 impl SiteOperation for BackUpSite {
     type Reply = Report<Created>;
     const COMMAND: &str = "backup create --all";

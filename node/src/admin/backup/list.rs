@@ -1,5 +1,6 @@
 //! Lists backups. The names come from the backups themselves, so that it works on an empty site.
 
+use async_trait::async_trait;
 use auth::UserName;
 use backup::{AccountKey, Repository, SavedCatalog};
 use catalog::Entry;
@@ -51,6 +52,7 @@ pub(crate) struct ListedBackup {
     pub(crate) cursor: String,
 }
 
+#[async_trait]
 impl SiteOperation for ListBackups {
     type Reply = Report<BackupList>;
     const COMMAND: &str = "backup list";

@@ -2,6 +2,7 @@
 
 use std::ops::AddAssign;
 
+use async_trait::async_trait;
 use backup::{IfMissing, Keep, Pruned, Repository};
 use futures::StreamExt as _;
 use schemars::JsonSchema;
@@ -49,6 +50,7 @@ impl AddAssign for Removed {
 #[derive(Serialize)]
 pub(crate) struct PruneBackups;
 
+#[async_trait]
 impl SiteOperation for PruneBackups {
     type Reply = Report<Removed>;
     const COMMAND: &str = "backup prune";
@@ -92,6 +94,7 @@ pub(crate) struct PruneShare {
     pub(crate) buckets: Buckets,
 }
 
+#[async_trait]
 impl SiteOperation for PruneShare {
     type Reply = Share<Removed>;
     const COMMAND: &str = "backup prune";

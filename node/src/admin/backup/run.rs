@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::AddAssign;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use auth::ListedUser;
 use backup::{AccountKey, IfMissing, Repository};
 use futures::StreamExt as _;
@@ -41,6 +42,7 @@ impl AddAssign for NodeRuns {
     }
 }
 
+#[async_trait]
 impl SiteOperation for BackUpShare {
     type Reply = Share<NodeRuns>;
     const COMMAND: &str = "backup create --all";

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use locking::{ChangeError, Locking, MemberChange, NodeStatus, Role};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -122,6 +123,7 @@ pub(crate) struct NodeAdded {
     pub(crate) ms: u64,
 }
 
+#[async_trait]
 impl SiteOperation for AddNode {
     type Reply = NodeAdded;
     const COMMAND: &str = "cluster add";
@@ -217,6 +219,7 @@ pub(crate) struct NodeRemoved {
     pub(crate) left: u32,
 }
 
+#[async_trait]
 impl SiteOperation for RemoveNode {
     type Reply = NodeRemoved;
     const COMMAND: &str = "cluster remove";
@@ -308,6 +311,7 @@ pub(crate) struct FinishedDrain {
     pub(crate) ms: u64,
 }
 
+#[async_trait]
 impl SiteOperation for DrainNode {
     type Reply = NodeDraining;
     const COMMAND: &str = "cluster drain";
@@ -388,6 +392,7 @@ pub(crate) struct NodeUndrained {
     pub(crate) draining: bool,
 }
 
+#[async_trait]
 impl SiteOperation for UndrainNode {
     type Reply = NodeUndrained;
     const COMMAND: &str = "cluster undrain";
@@ -412,6 +417,7 @@ pub(crate) struct NewLeader {
     pub(crate) ms: u64,
 }
 
+#[async_trait]
 impl SiteOperation for MakeLeader {
     type Reply = NewLeader;
     const COMMAND: &str = "cluster transfer-leader";
@@ -455,6 +461,7 @@ pub(crate) struct DeadNode {
     pub(crate) buckets: u32,
 }
 
+#[async_trait]
 impl SiteOperation for DeclareNodeDead {
     type Reply = DeadNode;
     const COMMAND: &str = "cluster declare-dead --yes-it-is-dead";

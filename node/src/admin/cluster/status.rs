@@ -1,5 +1,6 @@
 //! The leader and the state of each node.
 
+use async_trait::async_trait;
 use locking::{NodeStatus, Role};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -94,6 +95,7 @@ pub(crate) struct MemberStatus {
     pub(crate) accounts: Option<usize>,
 }
 
+#[async_trait]
 impl SiteOperation for GetClusterStatus {
     type Reply = ClusterStatus;
     const COMMAND: &str = "cluster status";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use account::Request;
 use account::api::import::{Import, ImportChanges};
 use account::handle::AccountHandle;
+use async_trait::async_trait;
 use auth::UserRecord;
 use backup::{AccountKey, RESTORED_AT};
 use catalog::Generation;
@@ -42,6 +43,7 @@ pub(super) struct AccountRestore<'a> {
     pub(super) report: AccountRestored,
 }
 
+#[async_trait]
 impl AccountOperation for RestoreAccount {
     type Reply = AccountRestored;
     const COMMAND: &str = "restore --at-owner";

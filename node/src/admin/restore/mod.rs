@@ -20,6 +20,7 @@ mod whole;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use backup::{AccountKey, Repository};
 use catalog::Entry;
 use futures::{FutureExt as _, StreamExt as _};
@@ -83,6 +84,7 @@ pub(crate) struct Restore {
     pub(crate) options: RestoreOptions,
 }
 
+#[async_trait]
 impl SiteOperation for Restore {
     type Reply = RestoreReport;
     const COMMAND: &str = "restore";

@@ -109,7 +109,7 @@ pub(crate) async fn run(context: &Context, args: &RestoreArgs) -> Result<Exit, A
         return context.on_account(user, operation, account_text).await;
     }
 
-    let report = Box::pin(restore.run(context)).await?;
+    let report = restore.run(context).await?;
     context.respond(text(&report), json!(report)).await?;
     report.check().map(|()| Exit::Ok)
 }

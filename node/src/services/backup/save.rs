@@ -13,6 +13,7 @@ use backup::{
     Unsaved, UnsavedCause,
 };
 use catalog::{Entry, Generation};
+use futures::future::BoxFuture;
 use model::{ContentId, EntryId};
 use store::dovecot::Guids;
 
@@ -63,28 +64,30 @@ pub(crate) struct AccountSaver {
 
 impl AccountSaver {
     /// The caller must have checked that this site has files of that generation, because opening would create it.
-    pub(crate) async fn save(
-        &self,
-        user: &UserRecord,
+    pub(crate) fn save<'a>(
+        &'a self,
+        user: &'a UserRecord,
         generation: Generation,
-    ) -> Result<SavedAccount, BackupError> {
-        let services = &self.marks.services;
-        let lock = services.backups.lock(model::user::account_id(&user.account)).await;
-        let account = services.unopened(user).await?;
-        services.quotas.apply(&account, user.user.as_str(), &user.extra);
+    ) -> BoxFuture<'a, Result<SavedAccount, BackupError>> {
+        Box::pin(async move {
+            let services = &self.marks.services;
+            let lock = services.backups.lock(model::user::account_id(&user.account)).await;
+            let account = services.unopened(user).await?;
+            services.quotas.apply(&account, user.user.as_str(), &user.extra);
 
-        let in_use = account.use_for_backup();
-        let captured = self.capture(account, generation).await?;
-        let guids = self.read_guids(&captured.account).await?;
+            let in_use = account.use_for_backup();
+            let captured = self.capture(account, generation).await?;
+            let guids = self.read_guids(&captured.account).await?;
 
-        let waiting = Arc::new(());
-        let caller = Arc::downgrade(&waiting);
-        let if_diverged = self.if_diverged;
-        let write = move |repository: &Repository| {
-            let _guards = (in_use, lock);
-            captured.write(repository, &guids, if_diverged, &caller)
-        };
-        services.backups.with(&self.repository, write).await
+            let waiting = Arc::new(());
+            let caller = Arc::downgrade(&waiting);
+            let if_diverged = self.if_diverged;
+            let write = move |repository: &Repository| {
+                let _guards = (in_use, lock);
+                captured.write(repository, &guids, if_diverged, &caller)
+            };
+            services.backups.with(&self.repository, write).await
+        })
     }
 
     async fn capture(

@@ -72,15 +72,19 @@ impl Services {
     }
 
     /// Durably merges entries into the catalog.
-    pub(crate) async fn commit(&self, entries: Vec<Entry>) -> Result<(), AccountError> {
-        let directory = Arc::clone(&self.directory);
-        Ok(self.threads.run_for_site(move || directory.commit(entries)).await??)
+    pub(crate) fn commit(&self, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), AccountError>> {
+        Box::pin(async move {
+            let directory = Arc::clone(&self.directory);
+            Ok(self.threads.run_for_site(move || directory.commit(entries)).await??)
+        })
     }
 
     /// Reads what the other nodes have written to the catalog.
-    pub(crate) async fn refresh_catalog(&self) -> Result<(), AccountError> {
-        let directory = Arc::clone(&self.directory);
-        Ok(self.threads.run_for_site(move || directory.refresh()).await??)
+    pub(crate) fn refresh_catalog(&self) -> BoxFuture<'_, Result<(), AccountError>> {
+        Box::pin(async move {
+            let directory = Arc::clone(&self.directory);
+            Ok(self.threads.run_for_site(move || directory.refresh()).await??)
+        })
     }
 
     /// The user and location of an account: from the user database if that leads to it, or else from the catalog.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use account::handle::AccountHandle as _;
 use auth::{UserName, UserRecord};
 use catalog::{AccountRecord, AccountRef, DeletionCause, Entry, NameConflict, NamingCause, Placement};
+use futures::future::BoxFuture;
 use model::user::account_id;
 use replication::AUDIT;
 
@@ -70,16 +71,21 @@ impl Services {
     }
 
     /// Carries out a rename that was just recorded, and the merge that it may need.
-    pub(crate) async fn settle_rename(&self, key: &UserName) -> Result<(), AccountAdminError> {
-        let naming = self.directory.catalog.read().entry(key).record.namings.pop_last();
-        if let Some(NamingCause::Renamed { replaces, .. }) = naming.map(|naming| naming.cause)
-            && self.directory.catalog.read().is_stored(account_id(&replaces.key))
-            && !self.is_moving_or_remote(account_id(&replaces.key))
-        {
-            self.resolve_name_conflicts().await?;
-            self.settle(&replaces.key).await?;
-        }
-        self.settle(key).await
+    pub(crate) fn settle_rename<'a>(
+        &'a self,
+        key: &'a UserName,
+    ) -> BoxFuture<'a, Result<(), AccountAdminError>> {
+        Box::pin(async move {
+            let naming = self.directory.catalog.read().entry(key).record.namings.pop_last();
+            if let Some(NamingCause::Renamed { replaces, .. }) = naming.map(|naming| naming.cause)
+                && self.directory.catalog.read().is_stored(account_id(&replaces.key))
+                && !self.is_moving_or_remote(account_id(&replaces.key))
+            {
+                self.resolve_name_conflicts().await?;
+                self.settle(&replaces.key).await?;
+            }
+            self.settle(key).await
+        })
     }
 
     /// Ends the sessions under the old name, and moves the home if the new name's entry names another.

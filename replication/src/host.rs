@@ -33,7 +33,7 @@ pub trait Host: SiteOwnership + SiteCatalog {
     /// All accounts that this node has registered, including those that are currently closed.
     fn accounts(&self) -> Vec<Arc<dyn Replica>>;
 
-    /// Whether the user has a home directory. Checking does not create one.
+    /// Whether the user has a home directory, other than what a deletion has left. Checking does not create one.
     async fn has_home(&self, user: &UserRecord) -> Result<bool, HostError>;
 
     /// Opens one generation of a user's account. A new account gets no mailboxes, because the peer may already have

@@ -8,7 +8,7 @@ use model::AccountId;
 
 use super::{AdminContext, AdminError, ErrorKind};
 use crate::accounts::Account;
-use crate::accounts::homes::files;
+use crate::accounts::error::AccountError;
 use crate::services::Services;
 
 /// Which names an operation accepts.
@@ -116,32 +116,12 @@ impl AdminContext {
         })
     }
 
-    /// Whether the user has an account in the catalog, or mail that the catalog has yet to learn of.
+    /// See [`Services::has_account`].
     pub(crate) async fn has_account(&self, record: &UserRecord) -> Result<bool, AdminError> {
-        let services = &self.running.services;
-        let entry = services.directory.catalog.read().entry(&record.account);
-        if entry.record.exists() || entry.is_deletion_pending() {
-            return Ok(entry.record.exists());
+        match self.running.services.has_account(record).await {
+            Err(AccountError::NotRun(why)) => Err(why.into()),
+            found => found.map_err(AdminError::try_again),
         }
-        let Ok(location) = services.homes.location(record) else { return Ok(false) };
-        if services.registry.has_witness(entry.record.id()).await.map_err(AdminError::try_again)? {
-            return Ok(true);
-        }
-
-        let default = self.running.config.mail.location.as_ref();
-        let user = record.user.as_str();
-        let mbox = location.mbox(default, user).into_iter().flat_map(|mbox| [Some(mbox.root), mbox.inbox]);
-        let mut roots = vec![location.home.clone()];
-        roots.extend(location.configured_store(default, user).ok().flatten().map(|store| store.root));
-        roots.retain(|root| services.directory.in_home(root).is_empty());
-
-        let fs = services.fs_of(record);
-        let has_files = move || {
-            let has_mbox = mbox.flatten().any(|path| fs.exists(&path).unwrap_or(false));
-            // A name can be too long for a path.
-            has_mbox || files::of_account(&*fs, &roots).is_ok_and(|files| !files.is_empty())
-        };
-        Ok(services.threads.run_command(has_files).await?)
     }
 
     /// Like [`Self::open`], but fails instead of creating the account.

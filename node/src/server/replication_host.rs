@@ -47,6 +47,11 @@ impl Host for NodeContext {
     }
 
     async fn has_home(&self, user: &UserRecord) -> Result<bool, HostError> {
+        let was_deleted = self.services.directory.catalog.read().entry(&user.account).applied > 0;
+        if was_deleted && !self.services.has_account(user).await? {
+            return Ok(false);
+        }
+
         let home = self.services.homes.home(user)?;
         let fs = self.services.fs_of(user);
         let exists = self.services.threads.run_command(move || fs.exists(&home)).await;

@@ -31,8 +31,8 @@ use userdb::dict::DictUser;
 
 use crate::accounts::admission::rollback_check::IfArriving;
 use crate::accounts::error::AccountError;
-use crate::accounts::homes::Homes;
 use crate::accounts::homes::directory::AccountDirectory;
+use crate::accounts::homes::{Homes, files};
 use crate::accounts::quota::Quotas;
 use crate::accounts::{Account, Registry};
 use crate::cluster::departures::Departures;
@@ -131,6 +131,43 @@ impl Services {
     /// Whether the account's files at this site belong to that generation.
     pub(crate) fn has_generation(&self, record: &UserRecord, generation: Generation) -> bool {
         self.directory.catalog.read().entry(&record.account).applied == generation
+    }
+
+    /// Whether the user has an account in the catalog, or mail that the catalog has yet to learn of.
+    ///
+    /// A deletion leaves the directories that hold other files, or that the user cannot remove. They are no account,
+    /// and background work that opened them would start the next generation.
+    pub(crate) async fn has_account(&self, record: &UserRecord) -> Result<bool, AccountError> {
+        let entry = self.directory.catalog.read().entry(&record.account);
+        if entry.record.exists() || entry.is_deletion_pending() {
+            return Ok(entry.record.exists());
+        }
+        let Ok(location) = self.homes.location(record) else { return Ok(false) };
+        if self.registry.has_witness(entry.record.id()).await? {
+            return Ok(true);
+        }
+
+        let default = self.registry.default_location();
+        let user = record.user.as_str();
+        let mbox = location.mbox(default, user);
+        let mut roots = vec![location.home.clone()];
+        roots.extend(location.configured_store(default, user).ok().flatten().map(|store| store.root));
+        roots.retain(|root| self.directory.in_home(root).is_empty());
+
+        let fs = self.fs_of(record);
+        let was_deleted = entry.applied > 0;
+        let has_files = move || {
+            let has_mbox = mbox.is_some_and(|mbox| {
+                if was_deleted {
+                    mbox.mailbox_paths(&*fs).is_ok_and(|paths| !paths.is_empty())
+                } else {
+                    mbox.inbox.iter().chain([&mbox.root]).any(|path| fs.exists(path).unwrap_or(false))
+                }
+            });
+            // A name can be too long for a path.
+            has_mbox || files::of_account(&*fs, &roots).is_ok_and(|files| !files.is_empty())
+        };
+        Ok(self.threads.run_command(has_files).await?)
     }
 
     fn open_registered<'a>(

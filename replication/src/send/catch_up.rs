@@ -451,6 +451,10 @@ async fn check_account(
         return Ok(());
     }
     if last == 0 {
+        if stored_entry(host, account).is_some() {
+            // The witness may be gone because the previous owner has just deleted the account.
+            host.refresh_catalog().await?;
+        }
         // A store that is adopted before its deletion is known would count as new mail.
         replicator.await_catalogs().await.map_err(|pending| ReplicationError::Peer(pending.to_string()))?;
         host.settle(&record.account).await?;

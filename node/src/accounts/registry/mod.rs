@@ -84,6 +84,11 @@ impl Registry {
         &self.shared.storage
     }
 
+    /// The value of `mail.location`.
+    pub fn default_location(&self) -> Option<&config::MailLocation> {
+        self.shared.location.as_ref()
+    }
+
     /// Whether [`Self::stop`] has been called.
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)

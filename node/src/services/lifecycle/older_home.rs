@@ -102,6 +102,7 @@ impl Services {
                 && !self.is_moving_or_remote(entry.record.id())
                 && let Ok(user) = self.user_of(&entry).await
                 && let Ok(account) = self.unopened(&user).await
+                && self.has_generation(&user, entry.applied)
             {
                 // A failure is reported when the account's turn comes.
                 let _ = account.losses(LossAction::Report).await;

@@ -222,7 +222,8 @@ impl Services {
         }
 
         // A wrong user database at this site must not merge accounts that the other sites keep apart.
-        let status = self.open_replica(local).await?.sync_status().await.map_err(AccountError::from)?;
+        let account = self.open_generation(local, own.applied).await?;
+        let status = account.sync_status().await.map_err(AccountError::from)?;
         if status.version.iter().any(|(replica, _)| replica.site() != self.registry.site()) {
             return Ok(());
         }

@@ -20,6 +20,7 @@ use replication::AUDIT;
 
 use super::{AccountAdminError, DEBOUNCE, on_volume};
 use crate::accounts::Account;
+use crate::accounts::admission::rollback_check::IfArriving;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::REFRESH;
 use crate::accounts::homes::resolve::KEPT_HOMES;
@@ -145,7 +146,8 @@ impl Services {
             user.home = Some(Path::new(KEPT_HOMES).join(into.key.as_str()));
         }
 
-        let account = self.open_for_command(&user).await?;
+        let account = self.open_generation(&user, into.generation).await?;
+        account.agree_on_mailboxes(IfArriving::Proceed).await?;
         if account.generation() != into.generation {
             return Err(AccountError::Deleted.into());
         }

@@ -33,7 +33,7 @@ pub fn run_as(setting: Option<&str>) -> Result<Option<RunAs>> {
     let Some(setting) = setting else {
         bail!(
             "started as root without node.run_as: set it to the user that owns the mail, such as \
-             run_as = \"vmail\""
+             run_as = \"roost\""
         );
     };
     look_up(setting).map(Some)

@@ -145,8 +145,12 @@ fn the_documented_postfix_works_in_debians_chroot() {
     let (_, pipe) = include_str!("../../../../docs/reference/protocols.md")
         .split_once("# /etc/postfix/master.cf\n")
         .unwrap();
-    let pipe =
-        pipe.split("```").next().unwrap().replace("vmail", "nobody").replace("/usr/bin/roost", &program);
+    let pipe = pipe
+        .split("```")
+        .next()
+        .unwrap()
+        .replace("user=roost", "user=nobody")
+        .replace("/usr/bin/roost", &program);
     succeed(&mut postfix.command("stop"));
     for (file, more) in [
         ("master.cf", &*pipe),

@@ -10,13 +10,13 @@
 //!   direct route works again.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use rustls::server::Acceptor;
@@ -134,43 +134,45 @@ pub enum Incoming {
 }
 
 /// Performs the TLS handshake on an incoming connection and identifies the peer.
-pub async fn accept(tls: &NodeTls, stream: TcpStream) -> Result<Incoming, PeerHandshakeError> {
-    // Frames are written whole, so Nagle's algorithm would only delay them.
-    let _ = stream.set_nodelay(true);
-    let acceptor = tls.acceptor();
-    let handshake = async {
-        let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
-        let enrols = start.client_hello().alpn().into_iter().flatten().eq([ENROLMENT_ALPN]);
-        let config = if enrols { tls.enrolment_config() } else { Arc::clone(acceptor.with.config()) };
-        start.into_stream(config).await
-    };
-    let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
-    let stream = shaken.map_err(|_| PeerHandshakeError::Slow)??;
+pub fn accept(tls: &NodeTls, stream: TcpStream) -> BoxFuture<'_, Result<Incoming, PeerHandshakeError>> {
+    Box::pin(async move {
+        // Frames are written whole, so Nagle's algorithm would only delay them.
+        let _ = stream.set_nodelay(true);
+        let acceptor = tls.acceptor();
+        let handshake = async {
+            let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
+            let enrols = start.client_hello().alpn().into_iter().flatten().eq([ENROLMENT_ALPN]);
+            let config = if enrols { tls.enrolment_config() } else { Arc::clone(acceptor.with.config()) };
+            start.into_stream(config).await
+        };
+        let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
+        let stream = shaken.map_err(|_| PeerHandshakeError::Slow)??;
 
-    if stream.get_ref().1.alpn_protocol() == Some(ENROLMENT_ALPN) {
-        return Ok(Incoming::Enrolment(EnrolmentStream::new(stream)));
-    }
+        if stream.get_ref().1.alpn_protocol() == Some(ENROLMENT_ALPN) {
+            return Ok(Incoming::Enrolment(EnrolmentStream::new(stream)));
+        }
 
-    let (_, session) = stream.get_ref();
-    let wants_passage = session.alpn_protocol() == Some(TUNNEL_ALPN);
-    let speaks_edge = session.alpn_protocol() == Some(EDGE_ALPN);
-    if !speaks_edge && !wants_passage && session.alpn_protocol() != Some(ALPN) {
-        return Err(PeerHandshakeError::Version);
-    }
+        let (_, session) = stream.get_ref();
+        let wants_passage = session.alpn_protocol() == Some(TUNNEL_ALPN);
+        let speaks_edge = session.alpn_protocol() == Some(EDGE_ALPN);
+        if !speaks_edge && !wants_passage && session.alpn_protocol() != Some(ALPN) {
+            return Err(PeerHandshakeError::Version);
+        }
 
-    let certificate =
-        session.peer_certificates().and_then(<[_]>::first).ok_or(PeerHandshakeError::NoCertificate)?;
-    let identity =
-        identity_of(certificate).map_err(|error| PeerHandshakeError::Certificate(error.to_string()))?;
-    if identity.is_edge() != speaks_edge {
-        return Err(PeerHandshakeError::Certificate(format!(
-            "the certificate of {identity} does not allow this protocol"
-        )));
-    }
+        let certificate =
+            session.peer_certificates().and_then(<[_]>::first).ok_or(PeerHandshakeError::NoCertificate)?;
+        let identity =
+            identity_of(certificate).map_err(|error| PeerHandshakeError::Certificate(error.to_string()))?;
+        if identity.is_edge() != speaks_edge {
+            return Err(PeerHandshakeError::Certificate(format!(
+                "the certificate of {identity} does not allow this protocol"
+            )));
+        }
 
-    let certificate = certificate.clone();
-    let stream = RevocableStream::new(stream, &certificate, acceptor.watch.clone());
-    Ok(Incoming::Peer(PeerStream { stream, identity, wants_passage }))
+        let certificate = certificate.clone();
+        let stream = RevocableStream::new(stream, &certificate, acceptor.watch.clone());
+        Ok(Incoming::Peer(PeerStream { stream, identity, wants_passage }))
+    })
 }
 
 impl Connected for PeerStream {
@@ -209,24 +211,27 @@ impl AsyncWrite for PeerStream {
 #[error("calls between nodes cannot be served: {0}")]
 pub struct ServeError(#[source] tonic::transport::Error);
 
-/// Serves `routes` on the authenticated `connections` until `shutdown`.
-pub async fn serve(
+/// Serves `routes` on the authenticated `connections` until `shutdown`. It is not generic, so that HTTP/2 is compiled
+/// in this crate, which debug builds optimize.
+pub fn serve(
     routes: Routes,
     connections: mpsc::Receiver<PeerStream>,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), ServeError> {
-    let incoming = ReceiverStream::new(connections);
-    let incoming = tokio_stream::StreamExt::map(incoming, Ok::<_, io::Error>);
-    Server::builder()
-        .http2_keepalive_interval(Some(PING_EVERY))
-        .http2_keepalive_timeout(Some(PING_TIMEOUT))
-        .max_concurrent_streams(STREAMS_MAX)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .add_routes(routes)
-        .serve_with_incoming_shutdown(incoming, shutdown)
-        .await
-        .map_err(ServeError)
+    shutdown: BoxFuture<'_, ()>,
+) -> BoxFuture<'_, Result<(), ServeError>> {
+    Box::pin(async move {
+        let incoming = ReceiverStream::new(connections);
+        let incoming = tokio_stream::StreamExt::map(incoming, Ok::<_, io::Error>);
+        Server::builder()
+            .http2_keepalive_interval(Some(PING_EVERY))
+            .http2_keepalive_timeout(Some(PING_TIMEOUT))
+            .max_concurrent_streams(STREAMS_MAX)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .add_routes(routes)
+            .serve_with_incoming_shutdown(incoming, shutdown)
+            .await
+            .map_err(ServeError)
+    })
 }
 
 /// The addresses of a site's nodes, with a lazily opened connection to each. Cheap to clone.

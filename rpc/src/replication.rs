@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -229,17 +230,19 @@ impl From<Status> for SiteCallError {
 }
 
 /// Exchanges heartbeats with a site.
-pub async fn send_heartbeat(
+pub fn send_heartbeat(
     channel: Channel,
     ours: &SiteHeartbeat,
     within: Duration,
-) -> Result<SiteHeartbeat, SiteCallError> {
-    let mut client = replication_client::ReplicationClient::new(channel);
-    let asked = client.greet(ours.to_wire());
-    match tokio::time::timeout(within, asked).await {
-        Ok(answer) => SiteHeartbeat::from_wire(answer?.into_inner()),
-        Err(_) => Err(SiteCallError(format!("no answer within {} s", within.as_secs_f32()))),
-    }
+) -> BoxFuture<'_, Result<SiteHeartbeat, SiteCallError>> {
+    Box::pin(async move {
+        let mut client = replication_client::ReplicationClient::new(channel);
+        let asked = client.greet(ours.to_wire());
+        match tokio::time::timeout(within, asked).await {
+            Ok(answer) => SiteHeartbeat::from_wire(answer?.into_inner()),
+            Err(_) => Err(SiteCallError(format!("no answer within {} s", within.as_secs_f32()))),
+        }
+    })
 }
 
 /// Reads the digests of a node's catalog, and the first few of these shards.

@@ -328,7 +328,7 @@ async fn serve(
     };
 
     tokio::select! {
-        served = peer::serve(routes, connections, shutdown) => served?,
+        served = peer::serve(routes, connections, Box::pin(shutdown)) => served?,
         () = accepting => {}
     }
     Ok(())

@@ -69,7 +69,7 @@ async fn serve(tls: NodeTls) -> String {
         }
     });
     let routes = peer::Routes::new(admin::peer_service("a", Arc::new(Echo)));
-    tokio::spawn(peer::serve(routes, connections, std::future::pending()));
+    tokio::spawn(peer::serve(routes, connections, Box::pin(std::future::pending())));
     address
 }
 

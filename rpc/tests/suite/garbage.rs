@@ -83,7 +83,7 @@ async fn serve(tls: NodeTls, node: Node) -> SocketAddr {
     });
     let routes = tonic::service::Routes::new(relay::service("a", Arc::new(node.clone())))
         .add_service(coordination::service("a", 2, Arc::new(node)));
-    tokio::spawn(async move { peer::serve(routes, connections, std::future::pending()).await });
+    tokio::spawn(async move { peer::serve(routes, connections, Box::pin(std::future::pending())).await });
     address
 }
 

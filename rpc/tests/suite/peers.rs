@@ -152,7 +152,7 @@ async fn serve(tls: NodeTls) -> Served {
         let stopped = async {
             let _ = stopped.await;
         };
-        peer::serve(routes, connections, stopped).await.unwrap();
+        peer::serve(routes, connections, Box::pin(stopped)).await.unwrap();
     });
     Served { address, owner: owner.0, refused, stop }
 }

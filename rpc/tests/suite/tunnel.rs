@@ -66,7 +66,7 @@ async fn serve(tls: NodeTls, channels: Channels) -> (String, Arc<AtomicUsize>) {
         }
     });
     let routes = peer::Routes::new(admin::peer_service("a", Arc::new(Owner)));
-    tokio::spawn(peer::serve(routes, connections, std::future::pending()));
+    tokio::spawn(peer::serve(routes, connections, Box::pin(std::future::pending())));
     (address, passed)
 }
 

@@ -1,29 +1,15 @@
-//! The server and its command line: the code that owns sockets, threads and clocks.
+//! The command line, and the start and stop of each role. This is the highest of the node's crates.
 //!
-//! Blocking code (account owners and stores) runs on the threads of [`pool`]. Each session is an async task
-//! that connects a state machine to a socket and a clock ([`frontend::connection`]).
+//! Each of them imports the modules of those below at its root, so a module has the same path in all of them.
 
-pub mod accounts;
-pub mod admin;
 mod arbiter;
-pub mod budgets;
 pub mod cli;
-pub mod cluster;
-pub mod context;
-pub mod deliverer;
-pub mod delivery;
 mod edge;
-pub mod frontend;
-pub mod integrations;
-pub mod pool;
 pub mod process;
-pub mod rebalance;
-pub mod roster;
-pub mod sandbox;
-#[cfg(feature = "seeded-bugs")]
-pub mod seeded_bugs;
 pub mod server;
-pub mod services;
-pub mod telemetry;
-pub mod time;
-pub mod volume;
+
+#[cfg(feature = "seeded-bugs")]
+use roost_accounts::seeded_bugs;
+pub use roost_accounts::{accounts, budgets, cluster, integrations, pool, sandbox, telemetry, time, volume};
+pub use roost_admin::{admin, context, roster};
+pub use roost_serving::{deliverer, delivery, frontend, rebalance, services};

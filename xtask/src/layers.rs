@@ -4,14 +4,16 @@
 //! not see a call to a method that a higher layer adds to a lower layer's type.
 
 /// A source directory and its modules, highest first. A module may import only those listed after it.
-const LAYERS: [(&str, &str); 2] = [
-    (
-        "node/src/",
-        "main lib cli process edge arbiter server admin context roster frontend deliverer rebalance services delivery \
-         accounts cluster volume sandbox integrations budgets pool telemetry time seeded_bugs",
-    ),
+const LAYERS: [(&str, &str); 5] = [
+    ("node/src/", NODE),
+    ("node/admin/src/", NODE),
+    ("node/serving/src/", NODE),
+    ("node/accounts/src/", NODE),
     ("mail/account/src/", "lib inspect access owner virtual_mailbox handle reader api snapshot"),
 ];
+/// Each of the node's crates reaches the modules of those below through its own root.
+const NODE: &str = "main lib cli process edge arbiter server replication_host admin context roster frontend deliverer \
+    rebalance services delivery accounts cluster volume sandbox integrations budgets pool telemetry time seeded_bugs";
 
 pub(crate) fn check(file: &str, text: &str) -> Vec<String> {
     let layered = LAYERS.iter().find_map(|(root, layers)| Some((file.strip_prefix(root)?, layers)));

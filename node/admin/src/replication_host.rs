@@ -17,12 +17,12 @@ use rpc::replication::Receipt;
 use store::volume_io::VolumeIo;
 use tokio::sync::watch;
 
-use super::NodeContext;
 use crate::accounts::error::AccountError;
 use crate::accounts::{Account, witness};
 use crate::admin::health::CheckSite;
 use crate::admin::{AdminContext, SiteOperation as _};
 use crate::cluster::router::AccountRoute;
+use crate::context::NodeContext;
 use crate::time;
 
 /// A survey is spread over several threads, because each waits for the file server most of the time.

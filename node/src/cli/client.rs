@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::io::{IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
-use rpc::admin::{AdminClient, CallError, ConnectError, Event};
+use rpc::admin::{AdminClient, CallError, Event};
 
 use super::commands::account::{AccountCommand, recover};
 use super::commands::auth::AuthCommand;
@@ -164,27 +164,5 @@ async fn call(
             }
             None => return Err(CallError::Lost.into()),
         }
-    }
-}
-
-impl From<ConnectError> for AdminError {
-    fn from(error: ConnectError) -> Self {
-        let kind = match &error {
-            ConnectError::NoSocket(_) | ConnectError::NoServer(_) | ConnectError::Failed { .. } => {
-                ErrorKind::TryAgain
-            }
-            ConnectError::NotPermitted(_) => ErrorKind::NotPermitted,
-        };
-        Self::new(kind, error.to_string())
-    }
-}
-
-impl From<CallError> for AdminError {
-    fn from(error: CallError) -> Self {
-        let kind = match &error {
-            CallError::Version(_) | CallError::Lost => ErrorKind::TryAgain,
-            CallError::Refused(_) => ErrorKind::Software,
-        };
-        Self::new(kind, error.to_string())
     }
 }

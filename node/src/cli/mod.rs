@@ -30,6 +30,8 @@ pub(crate) mod select_users;
 mod setup;
 mod table;
 pub(crate) mod target;
+#[cfg(test)]
+mod wire_tests;
 
 use std::ffi::OsString;
 use std::path::PathBuf;

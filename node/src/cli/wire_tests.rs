@@ -2,20 +2,20 @@
 
 use model::{MailboxName, SpecialUse};
 
-use super::acl::EffectiveRights;
-use super::cluster::status::GetClusterStatus;
-use super::deletion::{DeleteAccount, MergeAccount};
-use super::health::CheckSite;
-use super::holds::{ReleaseHold, SetHold};
-use super::losses::{AcceptLoss, MarkRestored, ReportLoss};
-use super::mailboxes::{CreateMailboxes, DeleteMailboxes, RenameMailbox, UndeleteMailbox};
-use super::passwords::{AddPassword, PasswordsForLogin, RevokePassword};
-use super::quota::{GetQuota, RecalcQuota};
-use super::rename::RenameAccount;
-use super::sessions::{KickUser, ListSessions};
-use super::sites::{DemoteSite, PauseReplication, RetryReplication, RoleChange};
-use super::undo::UndoRemovals;
-use super::{AccountOperation, ErrorKind, wire};
+use crate::admin::acl::EffectiveRights;
+use crate::admin::cluster::status::GetClusterStatus;
+use crate::admin::deletion::{DeleteAccount, MergeAccount};
+use crate::admin::health::CheckSite;
+use crate::admin::holds::{ReleaseHold, SetHold};
+use crate::admin::losses::{AcceptLoss, MarkRestored, ReportLoss};
+use crate::admin::mailboxes::{CreateMailboxes, DeleteMailboxes, RenameMailbox, UndeleteMailbox};
+use crate::admin::passwords::{AddPassword, PasswordsForLogin, RevokePassword};
+use crate::admin::quota::{GetQuota, RecalcQuota};
+use crate::admin::rename::RenameAccount;
+use crate::admin::sessions::{KickUser, ListSessions};
+use crate::admin::sites::{DemoteSite, PauseReplication, RetryReplication, RoleChange};
+use crate::admin::undo::UndoRemovals;
+use crate::admin::{AccountOperation, ErrorKind, wire};
 use crate::cli::Cli;
 
 fn text() -> String {

@@ -23,7 +23,6 @@ pub mod privileges;
 mod quota_policy;
 pub mod rebuild_cluster;
 pub mod reload;
-mod replication_host;
 pub mod same_tree;
 pub mod search_options;
 pub mod share_volume;

@@ -34,7 +34,7 @@ const LANES: [(&str, Lane); 26] = [
     ("model/", Lane::Compute),
     ("replication/", Lane::Compute),
     ("roost/commands::corpus::", Lane::Compute),
-    ("roost/lib::rebalance::tests::", Lane::Compute),
+    ("roost-serving/lib::rebalance::tests::", Lane::Compute),
     ("session/", Lane::Compute),
     ("sieve/", Lane::Compute),
     ("store/", Lane::Compute),

@@ -113,7 +113,7 @@ pub enum AccountError {
 
 impl AccountError {
     /// True if the account is offline because acknowledged changes are missing.
-    pub(crate) fn is_loss(&self) -> bool {
+    pub fn is_loss(&self) -> bool {
         if let Self::Shared(error) = self {
             return error.is_loss();
         }

@@ -24,9 +24,9 @@ mod other_users;
 mod own_autoexpunge;
 pub mod quota;
 pub mod registry;
-pub(crate) mod removal;
+pub mod removal;
 pub(crate) mod share_index;
-pub(crate) mod sieve_lock;
+pub mod sieve_lock;
 pub mod witness;
 
 use std::path::PathBuf;
@@ -181,7 +181,7 @@ pub struct Account {
     /// Held during an import from another server.
     pub importing: tokio::sync::Mutex<()>,
     /// Held while the peer sites are asked for what the home has lost.
-    pub(crate) refilling: tokio::sync::Mutex<()>,
+    pub refilling: tokio::sync::Mutex<()>,
     /// True once the account is known not to await a restore ([`admission::restore_mark`]).
     is_unmarked: tokio::sync::Mutex<bool>,
     /// Serializes deliveries that depend on the Sieve history.
@@ -193,7 +193,7 @@ pub struct Account {
     /// The legal hold that was last copied to the site's list.
     listed_hold: Mutex<Option<Vec<u8>>>,
     is_held: AtomicBool,
-    pub(crate) shares: share_index::AccountShares,
+    pub shares: share_index::AccountShares,
     announcements: announce::Announcements,
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
@@ -292,7 +292,7 @@ impl Account {
     }
 
     /// Whether the account holds a public namespace.
-    pub(crate) fn is_public(&self) -> bool {
+    pub fn is_public(&self) -> bool {
         self.shared.sharing.namespace_of(&self.user).is_some()
     }
 

@@ -19,8 +19,8 @@ use super::Account;
 use super::homes::directory::AccountDirectory;
 use crate::time;
 
-pub(crate) struct ShareIndex {
-    pub(crate) store: Store<ShareTable>,
+pub struct ShareIndex {
+    pub store: Store<ShareTable>,
     by_grantee: Mutex<SharersByGrantee>,
 }
 
@@ -39,18 +39,18 @@ struct IndexVersions {
 
 /// What one account knows about sharing.
 #[derive(Default)]
-pub(crate) struct AccountShares {
+pub struct AccountShares {
     /// The ACLs that agreed with the index at these versions.
     indexed: Mutex<(Weak<AccessLists>, IndexVersions)>,
     /// The groups of the account's user, as of the last login.
-    pub(crate) groups: Mutex<Vec<String>>,
+    pub groups: Mutex<Vec<String>>,
     /// The guests whose private indexes this node has looked for.
-    pub(crate) adopted_guests: tokio::sync::Mutex<HashSet<String>>,
+    pub adopted_guests: tokio::sync::Mutex<HashSet<String>>,
 }
 
 impl ShareIndex {
     /// Blocking.
-    pub(crate) fn open(fs: Arc<dyn Fs>, root: &Path) -> nfs_compat::Result<Self> {
+    pub fn open(fs: Arc<dyn Fs>, root: &Path) -> nfs_compat::Result<Self> {
         Ok(Self { store: Store::open(fs, store::paths::shares(root))?, by_grantee: Mutex::default() })
     }
 }
@@ -89,7 +89,7 @@ impl AccountDirectory {
     }
 
     /// The users whose ACLs name this user, one of these groups, or everybody. Does no I/O.
-    pub(crate) fn sharers_of(&self, user: &str, groups: &[String]) -> Vec<Arc<str>> {
+    pub fn sharers_of(&self, user: &str, groups: &[String]) -> Vec<Arc<str>> {
         let versions = self.index_versions();
         if versions.shares == 0 {
             return Vec::new();
@@ -110,7 +110,7 @@ impl AccountDirectory {
 
 impl Account {
     /// The users who may share mailboxes with this account's user.
-    pub(crate) fn sharers(&self) -> Vec<Arc<str>> {
+    pub fn sharers(&self) -> Vec<Arc<str>> {
         self.shared.directory.sharers_of(&self.user, &self.shares.groups.lock())
     }
 

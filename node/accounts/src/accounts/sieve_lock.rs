@@ -22,17 +22,17 @@ pub struct SieveLocks {
 }
 
 /// Held from script evaluation until the history is committed.
-pub(crate) type EvaluationGuard<'a> = tokio::sync::MutexGuard<'a, ()>;
+pub type EvaluationGuard<'a> = tokio::sync::MutexGuard<'a, ()>;
 
 /// Held for the whole delivery of one message.
-pub(crate) struct DeliveryGuard<'a> {
+pub struct DeliveryGuard<'a> {
     locks: &'a SieveLocks,
     message: SieveHistoryKey,
 }
 
 impl SieveLocks {
     /// Locks a message, waiting for any other delivery of it to finish.
-    pub(crate) async fn lock_message(&self, message: SieveHistoryKey) -> DeliveryGuard<'_> {
+    pub async fn lock_message(&self, message: SieveHistoryKey) -> DeliveryGuard<'_> {
         loop {
             // Subscribe before checking, so that no release is missed.
             let over = self.over.notified();
@@ -43,7 +43,7 @@ impl SieveLocks {
         }
     }
 
-    pub(crate) async fn lock_evaluation(&self) -> EvaluationGuard<'_> {
+    pub async fn lock_evaluation(&self) -> EvaluationGuard<'_> {
         self.deciding.lock().await
     }
 

@@ -186,12 +186,12 @@ pub fn last_record(locking: &Locking, account: AccountId) -> u64 {
 }
 
 /// Bucket and subkey of an account.
-pub(crate) fn key(account: AccountId) -> (u16, Subkey) {
+pub fn key(account: AccountId) -> (u16, Subkey) {
     (account.bucket(), *account.as_bytes())
 }
 
 /// Encodes a witness for the coordination service.
-pub(crate) fn value(witnessed: &Witnessed) -> Option<Value> {
+pub fn value(witnessed: &Witnessed) -> Option<Value> {
     Value::new(&encode(witnessed))
 }
 

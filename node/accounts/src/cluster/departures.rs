@@ -12,9 +12,9 @@ use tokio::sync::{mpsc, watch};
 use crate::time;
 
 /// A session whose client has not finished sending its command by this time ends with BYE.
-pub(crate) const CLIENTS_WAIT: Duration = Duration::from_millis(1200);
+pub const CLIENTS_WAIT: Duration = Duration::from_millis(1200);
 /// Maximum concurrent handovers.
-pub(crate) const CONCURRENT_MAX: usize = 64;
+pub const CONCURRENT_MAX: usize = 64;
 
 /// Whether a handover moved the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,9 +27,9 @@ pub enum HandoverOutcome {
 #[derive(Clone, Debug)]
 pub struct HandoverNotice {
     /// The handover waits until every session has dropped this sender at the end of its command.
-    pub(crate) _busy: Option<mpsc::Sender<Infallible>>,
-    pub(crate) outcome: watch::Receiver<Option<HandoverOutcome>>,
-    pub(crate) clients_until: Instant,
+    pub _busy: Option<mpsc::Sender<Infallible>>,
+    pub outcome: watch::Receiver<Option<HandoverOutcome>>,
+    pub clients_until: Instant,
 }
 
 impl HandoverNotice {
@@ -61,9 +61,9 @@ impl HandoverNotice {
 
 /// The buckets that are being handed over. Check this before starting work for an account.
 pub struct Departures {
-    pub(crate) moving: watch::Sender<BTreeSet<u16>>,
+    pub moving: watch::Sender<BTreeSet<u16>>,
     /// True during shutdown, when a request for a bucket triggers its handover.
-    pub(crate) all: watch::Sender<bool>,
+    pub all: watch::Sender<bool>,
 }
 
 impl Default for Departures {
@@ -83,14 +83,14 @@ impl Departures {
         let _ = self.moving.subscribe().wait_for(|moving| !moving.contains(&bucket)).await;
     }
 
-    pub(crate) fn begin(&self, bucket: u16) -> bool {
+    pub fn begin(&self, bucket: u16) -> bool {
         let has_room = |moving: &BTreeSet<u16>| moving.len() < CONCURRENT_MAX;
         self.moving.send_if_modified(|moving| has_room(moving) && moving.insert(bucket))
     }
 
     /// Marks idle buckets as leaving and returns those that were not already marked. They have no work to
     /// wait for, so the concurrency limit does not apply.
-    pub(crate) fn begin_unused(&self, buckets: &[u16]) -> BTreeSet<u16> {
+    pub fn begin_unused(&self, buckets: &[u16]) -> BTreeSet<u16> {
         let mut begun = BTreeSet::new();
         self.moving.send_modify(|moving| {
             begun.extend(buckets.iter().copied().filter(|bucket| moving.insert(*bucket)));
@@ -98,11 +98,11 @@ impl Departures {
         begun
     }
 
-    pub(crate) fn end_unused(&self, buckets: &BTreeSet<u16>) {
+    pub fn end_unused(&self, buckets: &BTreeSet<u16>) {
         self.moving.send_modify(|moving| moving.retain(|bucket| !buckets.contains(bucket)));
     }
 
-    pub(crate) fn end(&self, bucket: u16) {
+    pub fn end(&self, bucket: u16) {
         self.moving.send_modify(|moving| {
             moving.remove(&bucket);
         });

@@ -163,7 +163,7 @@ pub struct Router {
     /// True once no more ownership updates will arrive.
     closed: watch::Sender<bool>,
     /// The nodes that get short messages inline, instead of through the spool (L-CN2).
-    pub(crate) inline_peers: Arc<Mutex<BTreeSet<u8>>>,
+    pub inline_peers: Arc<Mutex<BTreeSet<u8>>>,
 }
 
 impl Router {

@@ -71,7 +71,7 @@ pub struct ClusterMetrics {
 }
 
 impl ClusterMetrics {
-    pub(crate) fn register(&self, registry: &mut impl MetricSink) {
+    pub fn register(&self, registry: &mut impl MetricSink) {
         registry.register("node_ready", "1 if this node can acknowledge a change", self.ready.clone());
         registry.register("lease_held", "1 while this node's lease allows changes", self.lease_held.clone());
         let frozen = "1 while existing sessions are served read-only without a lease";
@@ -142,7 +142,7 @@ impl ClusterMetrics {
         registry.register("witness_batch_latency", help, self.witness_latency.clone());
     }
 
-    pub(crate) fn update(&self, status: &Status, lease: bool, lease_state: LeaseState, ready: bool) {
+    pub fn update(&self, status: &Status, lease: bool, lease_state: LeaseState, ready: bool) {
         let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let group = &status.group;
         let counters = &status.counters;

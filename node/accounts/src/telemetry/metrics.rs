@@ -247,7 +247,7 @@ impl Metrics {
         registry.register("certificate_expiry_timestamp_seconds", help, self.certificate_expiry.clone());
     }
 
-    pub(crate) fn register(&self, registry: &mut impl MetricSink) {
+    pub fn register(&self, registry: &mut impl MetricSink) {
         self.register_listeners(registry);
         registry.register(
             "budget_waits",

@@ -6,12 +6,12 @@ use codec::imap::date::Date;
 const DAY_S: i64 = 86_400;
 
 /// Formats a time in UTC, like `2026-11-24 03:40:00`.
-pub(crate) fn text(unix_s: i64) -> String {
+pub fn text(unix_s: i64) -> String {
     utc(unix_s).format("%F %T").to_string()
 }
 
 /// Formats a time in the given zone, like `2026-11-24 04:40:00 (+0100)`.
-pub(crate) fn text_in_zone(unix_s: i64, zone_minutes: i32) -> String {
+pub fn text_in_zone(unix_s: i64, zone_minutes: i32) -> String {
     let sign = if zone_minutes < 0 { '-' } else { '+' };
     let minutes = zone_minutes.unsigned_abs();
     let local = unix_s.saturating_add(i64::from(zone_minutes) * 60);
@@ -19,11 +19,11 @@ pub(crate) fn text_in_zone(unix_s: i64, zone_minutes: i32) -> String {
 }
 
 /// Formats a time in UTC as specified in RFC 5322 §3.3.
-pub(crate) fn rfc5322(unix_s: i64) -> String {
+pub fn rfc5322(unix_s: i64) -> String {
     utc(unix_s).format("%a, %-d %b %Y %T %z").to_string()
 }
 
-pub(crate) fn rfc3339(unix_s: i64) -> String {
+pub fn rfc3339(unix_s: i64) -> String {
     chrono::DateTime::from_timestamp(unix_s, 0)
         .unwrap_or_default()
         .to_rfc3339_opts(chrono::SecondsFormat::Secs, true)
@@ -31,7 +31,7 @@ pub(crate) fn rfc3339(unix_s: i64) -> String {
 
 /// Parses a date (`1-Feb-2026` or `2026-02-01`), a UNIX time, or an age (`30d`, `2 weeks`) into UNIX seconds.
 /// A date means the start of that day in UTC.
-pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
+pub fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
     if let Some(day) = parse_date(typed) {
         return Some(day.days().saturating_mul(DAY_S));
     }
@@ -44,7 +44,7 @@ pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
 }
 
 /// Parses an age such as `30d` or `2 weeks` into seconds.
-pub(crate) fn parse_age_s(typed: &str) -> Option<i64> {
+pub fn parse_age_s(typed: &str) -> Option<i64> {
     let unit_at = typed.find(|character: char| !character.is_ascii_digit())?;
     let (number, unit) = typed.split_at(unit_at);
     let unit_s = match unit.trim().to_ascii_lowercase().as_str() {
@@ -59,7 +59,7 @@ pub(crate) fn parse_age_s(typed: &str) -> Option<i64> {
 }
 
 /// Parses a date in IMAP or ISO 8601 form.
-pub(crate) fn parse_date(typed: &str) -> Option<Date> {
+pub fn parse_date(typed: &str) -> Option<Date> {
     Date::parse(typed.as_bytes()).or_else(|| {
         let mut parts = typed.splitn(3, '-');
         let year = parts.next()?;

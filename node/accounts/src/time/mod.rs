@@ -1,7 +1,7 @@
 //! The only module of the node that reads clocks. Lower layers take the time as an argument.
 
-pub(crate) mod format;
-pub(crate) mod trusted;
+pub mod format;
+pub mod trusted;
 
 use std::time::{Duration, Instant, SystemTime};
 

@@ -83,24 +83,24 @@ fn read() -> Reading {
 }
 
 /// Limits a reading of the wall clock to the trusted time.
-pub(crate) fn limit(now: Now) -> Now {
+pub fn limit(now: Now) -> Now {
     now.min(Now { unix_us: read().trusted_us })
 }
 
 /// How far this host's clock is ahead of the trusted time, if it is in doubt.
-pub(crate) fn clock_lead() -> Option<Duration> {
+pub fn clock_lead() -> Option<Duration> {
     let lead_us = read().lead_us();
     (lead_us > 0).then(|| Duration::from_micros(lead_us))
 }
 
 /// Believes the wall clock, because an operator has confirmed it. Blocking.
-pub(crate) fn confirm(fs: &dyn Fs, state_dir: &Path) {
+pub fn confirm(fs: &dyn Fs, state_dir: &Path) {
     *LAST.lock() = None;
     save(fs, state_dir);
 }
 
 /// Continues from the last run. Call it before any account is opened. Blocking.
-pub(crate) fn resume(fs: &dyn Fs, state_dir: &Path) {
+pub fn resume(fs: &dyn Fs, state_dir: &Path) {
     match load(fs, state_dir) {
         Ok(saved) => *LAST.lock() = saved.map(|saved| saved.resume(unix_us(), boot_us())),
         Err(error) => tracing::warn!(%error, "cannot read the time of the last run; the clock is believed"),
@@ -123,7 +123,7 @@ fn save(fs: &dyn Fs, state_dir: &Path) {
 }
 
 /// Saves the reading from time to time, and logs when a doubt begins or ends.
-pub(crate) async fn record(fs: Arc<dyn Fs>, state_dir: PathBuf, mut ended: watch::Receiver<bool>) {
+pub async fn record(fs: Arc<dyn Fs>, state_dir: PathBuf, mut ended: watch::Receiver<bool>) {
     let mut was_doubted = false;
     let mut saved_us = boot_us();
     loop {

@@ -1,5 +1,5 @@
 //! Thread pools for mail volume I/O by sessions, admin commands and replication: reading messages and writing
-//! the spool. Owners ([`crate::server`]) and the volume monitor have their own threads.
+//! the spool. Owners ([`crate::accounts`]) and the volume monitor have their own threads.
 //!
 //! Invariants:
 //! - A hung volume blocks a bounded number of threads, and work that needs no disk never waits for them.

@@ -16,26 +16,26 @@ use crate::context::NodeContext;
 
 /// Lists accounts in the order of their users' names, without opening them.
 #[derive(Default, Serialize)]
-pub(crate) struct ListAccounts {
-    pub(crate) user: Option<String>,
-    pub(crate) after: Option<String>,
-    pub(crate) limit: Option<usize>,
+pub struct ListAccounts {
+    pub user: Option<String>,
+    pub after: Option<String>,
+    pub limit: Option<usize>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct AccountEntry {
-    pub(crate) user: String,
-    pub(crate) account: String,
-    pub(crate) home: Option<String>,
-    pub(crate) used: bool,
+pub struct AccountEntry {
+    pub user: String,
+    pub account: String,
+    pub home: Option<String>,
+    pub used: bool,
     /// False if no user database leads to the account, and null if the lookup has failed.
-    pub(crate) has_user: Option<bool>,
+    pub has_user: Option<bool>,
 }
 
-pub(crate) struct AccountList {
-    pub(crate) entries: Vec<AccountEntry>,
+pub struct AccountList {
+    pub entries: Vec<AccountEntry>,
     /// Why users without an account may be missing.
-    pub(crate) failure: Option<AdminError>,
+    pub failure: Option<AdminError>,
 }
 
 #[async_trait]
@@ -51,7 +51,7 @@ impl SiteOperation for ListAccounts {
 }
 
 impl ListAccounts {
-    pub(crate) async fn list(&self, context: &AdminContext) -> Result<AccountList, AdminError> {
+    pub async fn list(&self, context: &AdminContext) -> Result<AccountList, AdminError> {
         let mut after = self.after.clone().unwrap_or_default();
         let limit = self.limit.unwrap_or(usize::MAX);
         if let Some(user) = &self.user {

@@ -18,16 +18,16 @@ use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 const ALL: &str = "all";
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct AclEntry {
-    pub(crate) id: String,
-    pub(crate) rights: Vec<String>,
+pub struct AclEntry {
+    pub id: String,
+    pub rights: Vec<String>,
     /// The negative rights.
-    pub(crate) taken_away: Vec<String>,
+    pub taken_away: Vec<String>,
 }
 
 impl AclEntry {
     /// The rights, with a `-` before each negative one.
-    pub(crate) fn signed_rights(&self) -> Vec<String> {
+    pub fn signed_rights(&self) -> Vec<String> {
         let negative = self.taken_away.iter().map(|right| format!("-{right}"));
         self.rights.iter().cloned().chain(negative).collect()
     }
@@ -35,8 +35,8 @@ impl AclEntry {
 
 /// Lists the entries, starting with the owner's.
 #[derive(Serialize)]
-pub(crate) struct GetAcl {
-    pub(crate) mailbox: MailboxName,
+pub struct GetAcl {
+    pub mailbox: MailboxName,
 }
 
 #[async_trait]
@@ -57,14 +57,14 @@ impl AccountOperation for GetAcl {
 
 /// A leading `-` on the identifier or on a right means negative rights.
 #[derive(Serialize)]
-pub(crate) struct AclChange {
-    pub(crate) mailbox: MailboxName,
-    pub(crate) id: String,
-    pub(crate) rights: Vec<String>,
+pub struct AclChange {
+    pub mailbox: MailboxName,
+    pub id: String,
+    pub rights: Vec<String>,
 }
 
 #[derive(Serialize)]
-pub(crate) struct SetRights(pub(crate) AclChange);
+pub struct SetRights(pub AclChange);
 
 #[async_trait]
 impl AccountOperation for SetRights {
@@ -78,7 +78,7 @@ impl AccountOperation for SetRights {
 }
 
 #[derive(Serialize)]
-pub(crate) struct AddRights(pub(crate) AclChange);
+pub struct AddRights(pub AclChange);
 
 #[async_trait]
 impl AccountOperation for AddRights {
@@ -92,7 +92,7 @@ impl AccountOperation for AddRights {
 }
 
 #[derive(Serialize)]
-pub(crate) struct RemoveRights(pub(crate) AclChange);
+pub struct RemoveRights(pub AclChange);
 
 #[async_trait]
 impl AccountOperation for RemoveRights {
@@ -130,9 +130,9 @@ impl AclChange {
 }
 
 #[derive(Serialize)]
-pub(crate) struct DeleteAclEntry {
-    pub(crate) mailbox: MailboxName,
-    pub(crate) id: String,
+pub struct DeleteAclEntry {
+    pub mailbox: MailboxName,
+    pub id: String,
 }
 
 #[async_trait]
@@ -149,13 +149,13 @@ impl AccountOperation for DeleteAclEntry {
 }
 
 #[derive(Serialize)]
-pub(crate) struct EffectiveRights {
-    pub(crate) mailbox: MailboxName,
+pub struct EffectiveRights {
+    pub mailbox: MailboxName,
     /// The owner by default.
-    pub(crate) who: Option<String>,
+    pub who: Option<String>,
     /// Groups to assume, in addition to those in the user database.
     #[serde(rename = "group")]
-    pub(crate) groups: Vec<String>,
+    pub groups: Vec<String>,
 }
 
 #[async_trait]

@@ -8,24 +8,24 @@ use super::routing::NodeReply;
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::telemetry::activity::{self, Activity};
 
-pub(crate) const LIMIT_DEFAULT: usize = 100;
+pub const LIMIT_DEFAULT: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Topic {
+pub enum Topic {
     Logins,
     /// Deliveries, moves and expunges
     Mail,
 }
 
 #[derive(Serialize)]
-pub(crate) struct ListActivity {
+pub struct ListActivity {
     /// It need not exist, because that can be why a login fails.
-    pub(crate) user: String,
-    pub(crate) only: Option<Topic>,
+    pub user: String,
+    pub only: Option<Topic>,
     /// Text in the sender, the Message-ID, a mailbox or the client's address.
-    pub(crate) matching: Option<String>,
-    pub(crate) limit: usize,
+    pub matching: Option<String>,
+    pub limit: usize,
 }
 
 #[async_trait]

@@ -12,8 +12,8 @@ use crate::context::NodeContext;
 
 /// Cheap to clone.
 #[derive(Clone, ThreadSafe)]
-pub(crate) struct AdminContext {
-    pub(crate) running: Arc<NodeContext>,
+pub struct AdminContext {
+    pub running: Arc<NodeContext>,
     caller: Arc<Caller>,
 }
 
@@ -29,7 +29,7 @@ enum Caller {
 }
 
 impl AdminContext {
-    pub(crate) fn connected(
+    pub fn connected(
         running: Arc<NodeContext>,
         events: Events,
         input: Input,
@@ -39,12 +39,12 @@ impl AdminContext {
         Self { running, caller: Arc::new(Caller::Connected { events, input, forwarded }) }
     }
 
-    pub(crate) fn in_process(running: Arc<NodeContext>) -> Self {
+    pub fn in_process(running: Arc<NodeContext>) -> Self {
         Self { running, caller: Arc::new(Caller::InProcess { warnings: Mutex::default() }) }
     }
 
     /// Set if another node asks for this node's share of the work.
-    pub(crate) fn forwarded(&self) -> Option<&ForwardContext> {
+    pub fn forwarded(&self) -> Option<&ForwardContext> {
         match &*self.caller {
             Caller::Connected { forwarded, .. } => forwarded.as_ref(),
             Caller::InProcess { .. } => None,
@@ -52,7 +52,7 @@ impl AdminContext {
     }
 
     /// Reports a problem that does not end the operation. Fails if the caller has gone.
-    pub(crate) async fn warn(&self, warning: impl std::fmt::Display) -> Result<(), AdminError> {
+    pub async fn warn(&self, warning: impl std::fmt::Display) -> Result<(), AdminError> {
         match &*self.caller {
             Caller::Connected { events, .. } => events.stderr(wire::error_line(warning)).await?,
             Caller::InProcess { warnings } => warnings.lock().push(warning.to_string()),
@@ -61,7 +61,7 @@ impl AdminContext {
     }
 
     /// The warnings that the caller has not received, one on each line.
-    pub(crate) fn warnings(&self) -> String {
+    pub fn warnings(&self) -> String {
         match &*self.caller {
             Caller::Connected { .. } => String::new(),
             Caller::InProcess { warnings } => warnings.lock().join("\n"),
@@ -69,13 +69,7 @@ impl AdminContext {
     }
 
     /// Fails if the caller has gone.
-    pub(crate) async fn progress(
-        &self,
-        done: u64,
-        total: u64,
-        unit: &str,
-        label: &str,
-    ) -> Result<(), AdminError> {
+    pub async fn progress(&self, done: u64, total: u64, unit: &str, label: &str) -> Result<(), AdminError> {
         if let Caller::Connected { events, .. } = &*self.caller {
             let progress =
                 Progress { done, total: Some(total), unit: unit.to_owned(), label: label.to_owned() };
@@ -85,7 +79,7 @@ impl AdminContext {
     }
 
     /// Completes when the caller disconnects.
-    pub(crate) async fn hung_up(&self) {
+    pub async fn hung_up(&self) {
         match &*self.caller {
             Caller::Connected { events, .. } => events.hung_up().await,
             Caller::InProcess { .. } => std::future::pending().await,
@@ -93,7 +87,7 @@ impl AdminContext {
     }
 
     /// The next part of the caller's input, or `None` at its end.
-    pub(crate) async fn next_input(&self) -> Result<Option<Bytes>, InputError> {
+    pub async fn next_input(&self) -> Result<Option<Bytes>, InputError> {
         if let Caller::Connected { input, .. } = &*self.caller
             && let Some(input) = &mut *input.lock().await
         {
@@ -103,7 +97,7 @@ impl AdminContext {
     }
 
     /// Takes the input, to pass it on to another node.
-    pub(crate) async fn take_input(&self) -> Option<Input> {
+    pub async fn take_input(&self) -> Option<Input> {
         match &*self.caller {
             Caller::Connected { input, .. } => input.lock().await.take(),
             Caller::InProcess { .. } => None,

@@ -24,17 +24,17 @@ const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
 const MERGE_WAIT: Duration = Duration::from_secs(20);
 
 #[derive(Serialize)]
-pub(crate) struct DeleteAccount;
+pub struct DeleteAccount;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct AccountDeleted {
-    pub(crate) user: String,
-    pub(crate) deleted: bool,
+pub struct AccountDeleted {
+    pub user: String,
+    pub deleted: bool,
     /// The sites that will delete the account as soon as they can.
-    pub(crate) pending_sites: Vec<String>,
+    pub pending_sites: Vec<String>,
     /// Why each of those has not confirmed.
     #[serde(skip)]
-    pub(crate) reasons: Vec<String>,
+    pub reasons: Vec<String>,
 }
 
 #[async_trait]
@@ -128,19 +128,19 @@ fn failure(user: &UserRecord, error: AccountError) -> AdminError {
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MergeAccount {
+pub struct MergeAccount {
     /// The user who gets the mail
-    pub(crate) into: String,
+    pub into: String,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct AccountMerged {
-    pub(crate) user: String,
-    pub(crate) into: String,
+pub struct AccountMerged {
+    pub user: String,
+    pub into: String,
     /// False while mail is still being imported at this site.
-    pub(crate) complete: bool,
+    pub complete: bool,
     /// The sites that will merge the account as soon as they can.
-    pub(crate) pending_sites: Vec<String>,
+    pub pending_sites: Vec<String>,
 }
 
 #[async_trait]

@@ -17,23 +17,23 @@ use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
 const OPERANDS: &[&str] = &["dict", "key"];
 
 #[derive(Debug, clap::Args, Serialize)]
-pub(crate) struct DictKey {
+pub struct DictKey {
     /// The user whose keys below priv/ are meant
     #[arg(short, long)]
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     /// The name of a dictionary in the configuration, or Dovecot's URI for it
-    pub(crate) dict: String,
+    pub dict: String,
     /// Such as shared/last-login/ada@example.org
-    pub(crate) key: String,
+    pub key: String,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct DictEntries {
-    pub(crate) entries: BTreeMap<String, String>,
+pub struct DictEntries {
+    pub entries: BTreeMap<String, String>,
 }
 
 #[derive(Serialize)]
-pub(crate) struct GetDictValue(pub(crate) DictKey);
+pub struct GetDictValue(pub DictKey);
 
 #[async_trait]
 impl SiteOperation for GetDictValue {
@@ -50,7 +50,7 @@ impl SiteOperation for GetDictValue {
 
 /// Lists the shared keys that start with the key.
 #[derive(Serialize)]
-pub(crate) struct ListDictValues(pub(crate) DictKey);
+pub struct ListDictValues(pub DictKey);
 
 #[async_trait]
 impl SiteOperation for ListDictValues {
@@ -71,12 +71,12 @@ impl SiteOperation for ListDictValues {
 }
 
 #[derive(Debug, clap::Args, Serialize)]
-pub(crate) struct SetDictValue {
+pub struct SetDictValue {
     #[command(flatten)]
     #[serde(flatten)]
-    pub(crate) at: DictKey,
+    pub at: DictKey,
     /// The new value
-    pub(crate) value: String,
+    pub value: String,
 }
 
 #[async_trait]
@@ -94,7 +94,7 @@ impl SiteOperation for SetDictValue {
 }
 
 #[derive(Serialize)]
-pub(crate) struct UnsetDictValue(pub(crate) DictKey);
+pub struct UnsetDictValue(pub DictKey);
 
 #[async_trait]
 impl SiteOperation for UnsetDictValue {

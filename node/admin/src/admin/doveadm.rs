@@ -12,20 +12,20 @@ use super::query::ParsedQuery;
 use super::quota::{QuotaUsage, ResourceUsage};
 
 /// A column's JSON key and title.
-pub(crate) type Column<'a> = (&'a str, &'a str);
-pub(crate) type Rows = Vec<Vec<String>>;
+pub type Column<'a> = (&'a str, &'a str);
+pub type Rows = Vec<Vec<String>>;
 
-pub(crate) const QUOTA: [Column<'_>; 5] =
+pub const QUOTA: [Column<'_>; 5] =
     [("root", "Quota name"), ("type", "Type"), ("value", "Value"), ("limit", "Limit"), ("percent", "%")];
-pub(crate) const ACL: [Column<'_>; 3] = [("id", "ID"), ("global", "Global"), ("rights", "Rights")];
-pub(crate) const MAILBOX: Column<'_> = ("mailbox", "mailbox");
-pub(crate) const DICT: [Column<'_>; 2] = [("key", "key"), ("value", "value")];
+pub const ACL: [Column<'_>; 3] = [("id", "ID"), ("global", "Global"), ("rights", "Rights")];
+pub const MAILBOX: Column<'_> = ("mailbox", "mailbox");
+pub const DICT: [Column<'_>; 2] = [("key", "key"), ("value", "value")];
 
-pub(crate) fn dict_rows(found: super::dicts::DictEntries) -> Rows {
+pub fn dict_rows(found: super::dicts::DictEntries) -> Rows {
     found.entries.into_iter().map(|(key, value)| vec![key, value]).collect()
 }
 
-pub(crate) fn to_json(columns: &[Column<'_>], rows: &[Vec<String>]) -> Value {
+pub fn to_json(columns: &[Column<'_>], rows: &[Vec<String>]) -> Value {
     let object = |row: &Vec<String>| {
         let cells = columns.iter().zip(row);
         cells.map(|((key, _), text)| ((*key).to_owned(), text.as_str().into())).collect::<Map<_, _>>()
@@ -34,7 +34,7 @@ pub(crate) fn to_json(columns: &[Column<'_>], rows: &[Vec<String>]) -> Value {
 }
 
 /// Converts the mailbox names in a search query.
-pub(crate) fn with_local_names(names: MailboxNaming, words: &[String]) -> Vec<String> {
+pub fn with_local_names(names: MailboxNaming, words: &[String]) -> Vec<String> {
     let mut query = words.to_vec();
     for (key, value) in words.iter().zip(query.iter_mut().skip(1)) {
         if key.eq_ignore_ascii_case("mailbox") {
@@ -45,7 +45,7 @@ pub(crate) fn with_local_names(names: MailboxNaming, words: &[String]) -> Vec<St
 }
 
 /// Converts the query of an expunge or a move. Scripts rely on its check when one of their variables is empty.
-pub(crate) fn removal_query(names: MailboxNaming, words: &[String]) -> Result<Vec<String>, AdminError> {
+pub fn removal_query(names: MailboxNaming, words: &[String]) -> Result<Vec<String>, AdminError> {
     let query = with_local_names(names, words);
     let parsed = ParsedQuery::parse(&query, 0)?;
     if !has_in_each_branch(&parsed, true) || !has_in_each_branch(&parsed, false) {
@@ -66,7 +66,7 @@ fn has_in_each_branch(query: &ParsedQuery, mailbox: bool) -> bool {
 }
 
 /// A full listing also has the levels that only contain other mailboxes.
-pub(crate) fn mailbox_rows(names: MailboxNaming, request: &ListMailboxes, listed: &[String]) -> Rows {
+pub fn mailbox_rows(names: MailboxNaming, request: &ListMailboxes, listed: &[String]) -> Rows {
     let is_full = request.patterns.is_empty() && !request.subscribed;
     let mut all = BTreeSet::new();
     for name in listed {
@@ -78,7 +78,7 @@ pub(crate) fn mailbox_rows(names: MailboxNaming, request: &ListMailboxes, listed
     all.into_iter().map(|name| vec![names.visible_name(name)]).collect()
 }
 
-pub(crate) fn quota_rows(root: &str, usage: QuotaUsage) -> Rows {
+pub fn quota_rows(root: &str, usage: QuotaUsage) -> Rows {
     let row = |kind: &str, resource: ResourceUsage, unit: u64| {
         let used = resource.used.div_ceil(unit);
         let limit = resource.limit.map(|limit| limit.div_ceil(unit));
@@ -94,7 +94,7 @@ pub(crate) fn quota_rows(root: &str, usage: QuotaUsage) -> Rows {
     vec![row("STORAGE", usage.storage, 1024), row("MESSAGE", usage.messages, 1)]
 }
 
-pub(crate) fn acl_rows(entries: Vec<AclEntry>) -> Rows {
+pub fn acl_rows(entries: Vec<AclEntry>) -> Rows {
     let row = |mut entry: AclEntry| {
         entry.rights.sort();
         entry.taken_away.sort();

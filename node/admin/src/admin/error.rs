@@ -5,11 +5,13 @@ use account::api::acl::GrantRefused;
 use account::api::scripts::ScriptRefused;
 use account::reader::ReadError;
 use axum::http::StatusCode;
+use rpc::admin::{CallError, ConnectError};
+use store::dovecot::release::ReleaseError;
 use store::volume_io::NotRun;
 
 /// The values are exit codes, as in sysexits(3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ErrorKind {
+pub enum ErrorKind {
     /// A check has found a problem.
     CheckFailed = 1,
     Usage = 64,
@@ -28,7 +30,7 @@ pub(crate) enum ErrorKind {
 }
 
 impl ErrorKind {
-    pub(crate) const ALL: [Self; 11] = [
+    pub const ALL: [Self; 11] = [
         Self::CheckFailed,
         Self::Usage,
         Self::Data,
@@ -42,16 +44,16 @@ impl ErrorKind {
         Self::Config,
     ];
 
-    pub(crate) fn exit_code(self) -> u8 {
+    pub fn exit_code(self) -> u8 {
         self as u8
     }
 
-    pub(crate) fn from_exit_code(code: u8) -> Result<Self, AdminError> {
+    pub fn from_exit_code(code: u8) -> Result<Self, AdminError> {
         let known = Self::ALL.into_iter().find(|kind| kind.exit_code() == code);
         known.ok_or_else(|| AdminError::internal(format!("the node returned the unknown exit code {code}")))
     }
 
-    pub(crate) fn http_status(self) -> StatusCode {
+    pub fn http_status(self) -> StatusCode {
         match self {
             Self::NoUser | Self::NotFound => StatusCode::NOT_FOUND,
             Self::Software | Self::Disk => StatusCode::INTERNAL_SERVER_ERROR,
@@ -68,38 +70,38 @@ impl ErrorKind {
 
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct AdminError {
-    pub(crate) kind: ErrorKind,
-    pub(crate) message: String,
+pub struct AdminError {
+    pub kind: ErrorKind,
+    pub message: String,
 }
 
 impl AdminError {
-    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into() }
     }
 
-    pub(crate) fn internal(message: impl std::fmt::Display) -> Self {
+    pub fn internal(message: impl std::fmt::Display) -> Self {
         Self::new(ErrorKind::Software, message.to_string())
     }
 
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
+    pub fn usage(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Usage, message)
     }
 
-    pub(crate) fn try_again(message: impl std::fmt::Display) -> Self {
+    pub fn try_again(message: impl std::fmt::Display) -> Self {
         Self::new(ErrorKind::TryAgain, message.to_string())
     }
 
-    pub(crate) fn no_user(user: &str) -> Self {
+    pub fn no_user(user: &str) -> Self {
         Self::new(ErrorKind::NoUser, format!("there is no user {user}"))
     }
 
-    pub(crate) fn no_mailbox(name: &str) -> Self {
+    pub fn no_mailbox(name: &str) -> Self {
         Self::new(ErrorKind::NotFound, format!("no mailbox {name}"))
     }
 
     /// Makes the message start with the user's name.
-    pub(crate) fn for_user(self, user: &str) -> Self {
+    pub fn for_user(self, user: &str) -> Self {
         let prefix = format!("{user}: ");
         let reason = self.message.strip_prefix(&prefix).unwrap_or(&self.message);
         Self::new(self.kind, prefix + reason)
@@ -172,5 +174,38 @@ impl From<NotRun> for AdminError {
             NotRun::Died => ErrorKind::Software,
         };
         Self::new(kind, why.to_string())
+    }
+}
+
+impl From<ConnectError> for AdminError {
+    fn from(error: ConnectError) -> Self {
+        let kind = match &error {
+            ConnectError::NoSocket(_) | ConnectError::NoServer(_) | ConnectError::Failed { .. } => {
+                ErrorKind::TryAgain
+            }
+            ConnectError::NotPermitted(_) => ErrorKind::NotPermitted,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+impl From<CallError> for AdminError {
+    fn from(error: CallError) -> Self {
+        let kind = match &error {
+            CallError::Version(_) | CallError::Lost => ErrorKind::TryAgain,
+            CallError::Refused(_) => ErrorKind::Software,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+impl From<ReleaseError> for AdminError {
+    fn from(why: ReleaseError) -> Self {
+        let exit = match &why {
+            ReleaseError::NotEmpty(_) | ReleaseError::Unfinished(_) => ErrorKind::CannotCreate,
+            ReleaseError::Name { .. } => ErrorKind::Data,
+            ReleaseError::Failed(_) => ErrorKind::Disk,
+        };
+        Self::new(exit, why.to_string())
     }
 }

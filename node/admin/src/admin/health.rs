@@ -20,7 +20,7 @@ const SCRAPE_WAIT: Duration = Duration::from_millis(500);
 
 /// Each node's share is its [`NodeReport`].
 #[derive(Serialize)]
-pub(crate) struct CheckSite;
+pub struct CheckSite;
 
 #[async_trait]
 impl SiteOperation for CheckSite {
@@ -83,7 +83,7 @@ async fn report_from_status(context: &AdminContext, node: u8) -> Result<NodeRepo
 }
 
 /// Updates the metric `roost_health`. A scrape does not wait for a silent node; the next one gets that result.
-pub(crate) async fn refresh_metric(running: &Arc<NodeContext>) {
+pub async fn refresh_metric(running: &Arc<NodeContext>) {
     let Ok(guard) = Arc::clone(&running.monitoring.refreshing).try_lock_owned() else { return };
     let context = AdminContext::in_process(Arc::clone(running));
     let refresh = tokio::spawn(async move {

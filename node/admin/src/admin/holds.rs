@@ -22,15 +22,15 @@ const REASON_BYTES_MAX: usize = 2000;
 const PEER_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct SetHold {
+pub struct SetHold {
     /// A note for the list and the audit log, such as a case number
-    pub(crate) reason: String,
+    pub reason: String,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct HoldState {
-    pub(crate) user: String,
-    pub(crate) held: bool,
+pub struct HoldState {
+    pub user: String,
+    pub held: bool,
 }
 
 #[async_trait]
@@ -49,7 +49,7 @@ impl AccountOperation for SetHold {
 }
 
 #[derive(Serialize)]
-pub(crate) struct ReleaseHold;
+pub struct ReleaseHold;
 
 #[async_trait]
 impl AccountOperation for ReleaseHold {
@@ -113,13 +113,13 @@ pub(super) async fn wait_for_peers(context: &AdminContext, one: &OpenAccount) ->
 }
 
 #[derive(Serialize)]
-pub(crate) struct ListHolds;
+pub struct ListHolds;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
-pub(crate) struct LegalHold {
-    pub(crate) user: String,
-    pub(crate) since: String,
-    pub(crate) reason: String,
+pub struct LegalHold {
+    pub user: String,
+    pub since: String,
+    pub reason: String,
 }
 
 #[async_trait]

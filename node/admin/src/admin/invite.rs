@@ -14,7 +14,7 @@ use crate::roster::{InvitedRole, PeerSite, Roster, RosterRefusal};
 use crate::time;
 
 #[derive(Clone, Serialize)]
-pub(crate) enum Invitee {
+pub enum Invitee {
     Node,
     Arbiter,
     Edge,
@@ -22,15 +22,15 @@ pub(crate) enum Invitee {
 }
 
 #[derive(Serialize)]
-pub(crate) struct Invite {
-    pub(crate) invitee: Invitee,
-    pub(crate) valid_s: i64,
+pub struct Invite {
+    pub invitee: Invitee,
+    pub valid_s: i64,
 }
 
 #[derive(Serialize)]
-pub(crate) struct Invitation {
-    pub(crate) token: String,
-    pub(crate) expires: String,
+pub struct Invitation {
+    pub token: String,
+    pub expires: String,
 }
 
 #[async_trait]
@@ -146,13 +146,13 @@ fn addresses(roster: &Roster, own: u8) -> Result<Vec<String>, RosterRefusal> {
 }
 
 #[derive(Serialize)]
-pub(crate) struct RemoveSite {
-    pub(crate) site: String,
+pub struct RemoveSite {
+    pub site: String,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct SiteRemoved {
-    pub(crate) site: String,
+pub struct SiteRemoved {
+    pub site: String,
 }
 
 #[async_trait]

@@ -9,23 +9,23 @@ use model::user::account_id;
 
 use super::{AdminContext, AdminError};
 
-pub(crate) struct Listing {
+pub struct Listing {
     /// Sorted. Several can lead to one account.
-    pub(crate) users: Vec<ListedUser>,
+    pub users: Vec<ListedUser>,
     /// Why users without an account may be missing.
-    pub(crate) failure: Option<AdminError>,
+    pub failure: Option<AdminError>,
 }
 
-pub(crate) struct FoundUser {
-    pub(crate) record: UserRecord,
+pub struct FoundUser {
+    pub record: UserRecord,
     /// Whether a user database leads to the account. After a failure, `record` lacks the user's settings, so the
     /// account must not be opened with it.
-    pub(crate) has_user: Result<bool, Unavailable>,
+    pub has_user: Result<bool, Unavailable>,
 }
 
 impl AdminContext {
     /// The first names that sort after `after`. With a limit, the cost does not depend on the number of accounts.
-    pub(crate) async fn listing(&self, after: &str, limit: Option<usize>) -> Listing {
+    pub async fn listing(&self, after: &str, limit: Option<usize>) -> Listing {
         let services = &self.running.services;
         let range = limit.map_or(UserRange::ALL, |limit| UserRange::after(after, limit));
         let limit = range.limit;
@@ -47,7 +47,7 @@ impl AdminContext {
     }
 
     /// What an item of a listing stands for now. `None` if it has neither a user nor an account any more.
-    pub(crate) async fn find_listed(&self, listed: &ListedUser) -> Result<Option<FoundUser>, AdminError> {
+    pub async fn find_listed(&self, listed: &ListedUser) -> Result<Option<FoundUser>, AdminError> {
         if let Some(entry) = self.existing(account_id(&listed.account)) {
             let found = self.user_of(&entry).await;
             // Only the database knows where an account belongs that this site has not stored yet.

@@ -18,18 +18,18 @@ use crate::time;
 const TEST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 #[derive(Serialize)]
-pub(crate) struct TestLogin {
-    pub(crate) user: String,
-    pub(crate) password: String,
+pub struct TestLogin {
+    pub user: String,
+    pub password: String,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct AcceptedLogin {
-    pub(crate) user: String,
-    pub(crate) home: String,
-    pub(crate) extra: BTreeMap<String, String>,
+pub struct AcceptedLogin {
+    pub user: String,
+    pub home: String,
+    pub extra: BTreeMap<String, String>,
     /// The node that owns the account.
-    pub(crate) owner: Option<u8>,
+    pub owner: Option<u8>,
 }
 
 #[async_trait]
@@ -83,14 +83,14 @@ impl SiteOperation for TestLogin {
 
 /// Lists the users that match a pattern, or shows one user's fields.
 #[derive(Serialize)]
-pub(crate) struct LookUpUsers {
-    pub(crate) pattern: String,
+pub struct LookUpUsers {
+    pub pattern: String,
 }
 
 /// The fields by user. They are empty for a pattern.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct FoundUsers {
-    pub(crate) users: BTreeMap<String, BTreeMap<String, String>>,
+pub struct FoundUsers {
+    pub users: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 #[async_trait]
@@ -129,11 +129,11 @@ impl SiteOperation for LookUpUsers {
 
 /// Empties the cache of the user databases on every node. Each node's share is its [`CacheFlushed`].
 #[derive(Serialize)]
-pub(crate) struct FlushAuthCache;
+pub struct FlushAuthCache;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct CacheFlushed {
-    pub(crate) entries: usize,
+pub struct CacheFlushed {
+    pub entries: usize,
 }
 
 #[async_trait]

@@ -18,10 +18,10 @@ use crate::accounts::Account;
 use crate::accounts::accept_loss::{LossAction, LossStatus};
 
 #[derive(Serialize)]
-pub(crate) struct MarkRestored;
+pub struct MarkRestored;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct RestoredReply {
+pub struct RestoredReply {
     /// True once no UID from after the backup can be used again
     put_back: bool,
 }
@@ -48,63 +48,63 @@ impl AccountOperation for MarkRestored {
 }
 
 #[derive(Serialize)]
-pub(crate) struct ReportLoss;
+pub struct ReportLoss;
 
 #[derive(Serialize)]
-pub(crate) struct AcceptLoss;
+pub struct AcceptLoss;
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct LossReply {
-    pub(crate) user: String,
+pub struct LossReply {
+    pub user: String,
     /// Null if the journal is intact
-    pub(crate) missing: Option<MissingChanges>,
-    pub(crate) accepted: bool,
+    pub missing: Option<MissingChanges>,
+    pub accepted: bool,
     /// The messages with which the account continues
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) messages: Option<u64>,
+    pub messages: Option<u64>,
     #[serde(skip)]
-    pub(crate) mailboxes: usize,
+    pub mailboxes: usize,
     /// The listed messages whose files are missing, by mailbox
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) without_files: Option<BTreeMap<String, u64>>,
+    pub without_files: Option<BTreeMap<String, u64>>,
     /// The messages that were damaged before the store was adopted, by mailbox
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) spoilt: Option<BTreeMap<String, u64>>,
+    pub spoilt: Option<BTreeMap<String, u64>>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MissingChanges {
+pub struct MissingChanges {
     /// The last acknowledged change, if it is known
-    pub(crate) witness: Option<CommitPoint>,
+    pub witness: Option<CommitPoint>,
     /// What the volume has instead
-    pub(crate) found: String,
+    pub found: String,
     /// The last record that remains
-    pub(crate) proven_lsn: u64,
-    pub(crate) mailboxes: u64,
-    pub(crate) messages: u64,
+    pub proven_lsn: u64,
+    pub mailboxes: u64,
+    pub messages: u64,
     /// The remaining messages that have no file
-    pub(crate) without_bytes: u64,
+    pub without_bytes: u64,
     /// The message files that have no record, and would get new UIDs
-    pub(crate) unnamed_files: u64,
+    pub unnamed_files: u64,
     /// What the reachable peer sites have; null if none has the account
-    pub(crate) peer_copy: Option<CopyAtPeer>,
+    pub peer_copy: Option<CopyAtPeer>,
     /// The time until a stale view of the volume is ruled out
-    pub(crate) retry_seconds: Option<u64>,
+    pub retry_seconds: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct CommitPoint {
-    pub(crate) epoch: String,
+pub struct CommitPoint {
+    pub epoch: String,
     segment: u16,
-    pub(crate) file: String,
-    pub(crate) length: u32,
-    pub(crate) lsn: u64,
-    pub(crate) hash: String,
+    pub file: String,
+    pub length: u32,
+    pub lsn: u64,
+    pub hash: String,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum CopyAtPeer {
+pub enum CopyAtPeer {
     Behind,
     Unproven,
     Complete,

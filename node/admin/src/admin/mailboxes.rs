@@ -17,19 +17,19 @@ use super::query::mailbox_matches;
 use super::users::TargetUser;
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 
-pub(crate) fn parse_name(text: &str) -> Result<MailboxName, AdminError> {
+pub fn parse_name(text: &str) -> Result<MailboxName, AdminError> {
     MailboxName::new(text).map_err(|error| AdminError::usage(format!("{text}: {error}")))
 }
 
 /// Fails if there is no name.
-pub(crate) fn parse_names(words: &[String]) -> Result<Vec<MailboxName>, AdminError> {
+pub fn parse_names(words: &[String]) -> Result<Vec<MailboxName>, AdminError> {
     if words.is_empty() {
         return Err(AdminError::usage("specify a MAILBOX"));
     }
     words.iter().map(|word| parse_name(word)).collect()
 }
 
-pub(crate) fn parse_special_use(text: &str) -> Result<SpecialUse, AdminError> {
+pub fn parse_special_use(text: &str) -> Result<SpecialUse, AdminError> {
     let known = SpecialUse::parse(&format!("\\{}", text.trim_start_matches('\\')));
     known.ok_or_else(|| AdminError::usage(format!("unknown special use {text}; see --help")))
 }
@@ -43,10 +43,10 @@ fn texts<'a>(names: impl IntoIterator<Item = &'a MailboxName>) -> Vec<String> {
 }
 
 #[derive(Serialize)]
-pub(crate) struct ListMailboxes {
-    pub(crate) patterns: Vec<String>,
+pub struct ListMailboxes {
+    pub patterns: Vec<String>,
     /// Lists the subscriptions instead.
-    pub(crate) subscribed: bool,
+    pub subscribed: bool,
 }
 
 #[async_trait]
@@ -68,13 +68,13 @@ impl AccountOperation for ListMailboxes {
 }
 
 #[derive(Serialize)]
-pub(crate) struct GetMailboxStatus {
-    pub(crate) detail: StatusDetail,
-    pub(crate) patterns: Vec<String>,
+pub struct GetMailboxStatus {
+    pub detail: StatusDetail,
+    pub patterns: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) enum StatusDetail {
+pub enum StatusDetail {
     #[serde(rename = "messages,unseen,vsize,uidnext,uidvalidity,guid,highestmodseq")]
     Counters,
     /// Also `recent` and `firstsaved`, which take a pass over the messages.
@@ -83,27 +83,27 @@ pub(crate) enum StatusDetail {
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MailboxStatus {
+pub struct MailboxStatus {
     #[serde(flatten)]
-    pub(crate) summary: MailboxSummary,
-    pub(crate) highestmodseq: u64,
-    pub(crate) recent: Option<usize>,
-    pub(crate) firstsaved: Option<FirstSaved>,
+    pub summary: MailboxSummary,
+    pub highestmodseq: u64,
+    pub recent: Option<usize>,
+    pub firstsaved: Option<FirstSaved>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MailboxSummary {
-    pub(crate) messages: u32,
-    pub(crate) unseen: u32,
-    pub(crate) vsize: u64,
-    pub(crate) uidnext: u32,
-    pub(crate) uidvalidity: u32,
-    pub(crate) guid: String,
+pub struct MailboxSummary {
+    pub messages: u32,
+    pub unseen: u32,
+    pub vsize: u64,
+    pub uidnext: u32,
+    pub uidvalidity: u32,
+    pub guid: String,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum FirstSaved {
+pub enum FirstSaved {
     Never,
     /// UNIX seconds.
     #[serde(untagged)]
@@ -166,15 +166,15 @@ impl MailboxStatus {
 }
 
 #[derive(Serialize)]
-pub(crate) struct CreateMailboxes {
-    pub(crate) names: Vec<MailboxName>,
-    pub(crate) special_use: Option<SpecialUse>,
-    pub(crate) subscribe: bool,
+pub struct CreateMailboxes {
+    pub names: Vec<MailboxName>,
+    pub special_use: Option<SpecialUse>,
+    pub subscribe: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MailboxesCreated {
-    pub(crate) created: Vec<String>,
+pub struct MailboxesCreated {
+    pub created: Vec<String>,
 }
 
 #[async_trait]
@@ -196,18 +196,18 @@ impl AccountOperation for CreateMailboxes {
 }
 
 #[derive(Default, Serialize)]
-pub(crate) struct DeleteMailboxes {
-    pub(crate) names: Vec<MailboxName>,
+pub struct DeleteMailboxes {
+    pub names: Vec<MailboxName>,
     /// Also deletes the mailboxes below each name.
-    pub(crate) recursive: bool,
+    pub recursive: bool,
     /// Stops at a mailbox that has messages.
-    pub(crate) require_empty: bool,
-    pub(crate) unsubscribe: bool,
+    pub require_empty: bool,
+    pub unsubscribe: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MailboxesDeleted {
-    pub(crate) deleted: Vec<String>,
+pub struct MailboxesDeleted {
+    pub deleted: Vec<String>,
 }
 
 #[async_trait]
@@ -252,13 +252,13 @@ impl DeleteMailboxes {
 }
 
 #[derive(Serialize)]
-pub(crate) struct SubscribeMailboxes {
-    pub(crate) names: Vec<MailboxName>,
+pub struct SubscribeMailboxes {
+    pub names: Vec<MailboxName>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MailboxesSubscribed {
-    pub(crate) subscribed: Vec<String>,
+pub struct MailboxesSubscribed {
+    pub subscribed: Vec<String>,
 }
 
 #[async_trait]
@@ -277,13 +277,13 @@ impl AccountOperation for SubscribeMailboxes {
 }
 
 #[derive(Serialize)]
-pub(crate) struct UnsubscribeMailboxes {
-    pub(crate) names: Vec<MailboxName>,
+pub struct UnsubscribeMailboxes {
+    pub names: Vec<MailboxName>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MailboxesUnsubscribed {
-    pub(crate) unsubscribed: Vec<String>,
+pub struct MailboxesUnsubscribed {
+    pub unsubscribed: Vec<String>,
 }
 
 #[async_trait]
@@ -302,17 +302,17 @@ impl AccountOperation for UnsubscribeMailboxes {
 }
 
 #[derive(Serialize)]
-pub(crate) struct RenameMailbox {
-    pub(crate) from: MailboxName,
-    pub(crate) to: MailboxName,
+pub struct RenameMailbox {
+    pub from: MailboxName,
+    pub to: MailboxName,
     /// Subscribes to the new name instead of the old one.
-    pub(crate) subscribe: bool,
+    pub subscribe: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MailboxRenamed {
-    pub(crate) from: String,
-    pub(crate) to: String,
+pub struct MailboxRenamed {
+    pub from: String,
+    pub to: String,
 }
 
 #[async_trait]
@@ -333,19 +333,19 @@ impl AccountOperation for RenameMailbox {
 }
 
 #[derive(Serialize)]
-pub(crate) struct ListDeletedMailboxes {
-    pub(crate) patterns: Vec<String>,
+pub struct ListDeletedMailboxes {
+    pub patterns: Vec<String>,
 }
 
 /// A mailbox that can be restored. Times are UNIX seconds.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct DeletedMailbox {
-    pub(crate) mailbox: String,
-    pub(crate) guid: String,
-    pub(crate) deleted: i64,
-    pub(crate) kept_until: i64,
-    pub(crate) messages: u64,
-    pub(crate) bytes: u64,
+pub struct DeletedMailbox {
+    pub mailbox: String,
+    pub guid: String,
+    pub deleted: i64,
+    pub kept_until: i64,
+    pub messages: u64,
+    pub bytes: u64,
 }
 
 #[async_trait]
@@ -373,16 +373,16 @@ impl AccountOperation for ListDeletedMailboxes {
 }
 
 #[derive(Serialize)]
-pub(crate) struct UndeleteMailbox {
+pub struct UndeleteMailbox {
     /// A name or a GUID. Of several with that name, the one that was deleted last is restored.
-    pub(crate) wanted: String,
-    pub(crate) new_name: Option<MailboxName>,
+    pub wanted: String,
+    pub new_name: Option<MailboxName>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MailboxRestored {
-    pub(crate) mailbox: String,
-    pub(crate) messages: u64,
+pub struct MailboxRestored {
+    pub mailbox: String,
+    pub messages: u64,
 }
 
 #[async_trait]
@@ -415,13 +415,13 @@ impl AccountOperation for UndeleteMailbox {
 }
 
 #[derive(Serialize)]
-pub(crate) struct GetMailboxPath {
-    pub(crate) name: MailboxName,
+pub struct GetMailboxPath {
+    pub name: MailboxName,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct MailboxPath {
-    pub(crate) path: String,
+pub struct MailboxPath {
+    pub path: String,
 }
 
 #[async_trait]

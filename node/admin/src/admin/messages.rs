@@ -19,19 +19,19 @@ use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::time;
 
 #[derive(Serialize)]
-pub(crate) struct ExpungeMessages {
+pub struct ExpungeMessages {
     /// The words of a [`ParsedQuery`].
-    pub(crate) query: Vec<String>,
+    pub query: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MessagesExpunged {
-    pub(crate) expunged: usize,
+pub struct MessagesExpunged {
+    pub expunged: usize,
 }
 
 impl ExpungeMessages {
     /// Fails if the query is invalid, or depends on a clock that cannot be trusted.
-    pub(crate) fn checked_query(&self) -> Result<ParsedQuery, AdminError> {
+    pub fn checked_query(&self) -> Result<ParsedQuery, AdminError> {
         let typed = ParsedQuery::parse(&self.query, time::unix_s())?;
         if time::trusted::clock_lead().is_some() && ParsedQuery::has_age(&self.query)? {
             return Err(AdminError::try_again(
@@ -65,15 +65,15 @@ impl AccountOperation for ExpungeMessages {
 }
 
 #[derive(Serialize)]
-pub(crate) struct MoveMessages {
-    pub(crate) to: MailboxName,
+pub struct MoveMessages {
+    pub to: MailboxName,
     /// The words of a [`ParsedQuery`].
-    pub(crate) query: Vec<String>,
+    pub query: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct MessagesMoved {
-    pub(crate) moved: usize,
+pub struct MessagesMoved {
+    pub moved: usize,
 }
 
 #[async_trait]
@@ -102,17 +102,17 @@ impl AccountOperation for MoveMessages {
 
 /// Reclaims the space of expunged messages.
 #[derive(Serialize)]
-pub(crate) struct PurgeAccount;
+pub struct PurgeAccount;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct AccountPurged {
-    pub(crate) bytes: u64,
+pub struct AccountPurged {
+    pub bytes: u64,
     /// The size of what was removed too recently.
-    pub(crate) waiting_bytes: u64,
+    pub waiting_bytes: u64,
     /// True if the account has just been opened, and changed shortly before.
-    pub(crate) all_wait: bool,
+    pub all_wait: bool,
     #[serde(skip)]
-    pub(crate) retained_bytes: u64,
+    pub retained_bytes: u64,
 }
 
 #[async_trait]
@@ -164,15 +164,15 @@ async fn require_known_objects(context: &AdminContext, one: &OpenAccount) -> Res
 
 /// Stores the caller's input as a message.
 #[derive(Serialize)]
-pub(crate) struct SaveMessage {
-    pub(crate) mailbox: MailboxName,
+pub struct SaveMessage {
+    pub mailbox: MailboxName,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MessageSaved {
-    pub(crate) mailbox: String,
-    pub(crate) uidvalidity: u32,
-    pub(crate) uid: u32,
+pub struct MessageSaved {
+    pub mailbox: String,
+    pub uidvalidity: u32,
+    pub uid: u32,
 }
 
 #[async_trait]
@@ -230,7 +230,7 @@ fn oversized(kind: ErrorKind, limit: u64) -> AdminError {
 
 /// Spools standard input. Fails if the stream is interrupted, so that a partial message is never saved.
 /// `head` is input that was already read, and `too_large` is the error for an oversized message.
-pub(crate) async fn receive(
+pub async fn receive(
     context: &AdminContext,
     head: Vec<u8>,
     too_large: ErrorKind,

@@ -9,41 +9,39 @@
 //! - The names of the fields of operations and replies are a released interface, because `wire.rs` sends them.
 //! - A reply's field with `#[serde(skip)]` serves the text output, and is set only where the operation ran.
 
-pub(crate) mod accounts;
-pub(crate) mod acl;
-pub(crate) mod activity;
-pub(crate) mod backup;
-pub(crate) mod cluster;
+pub mod accounts;
+pub mod acl;
+pub mod activity;
+pub mod backup;
+pub mod cluster;
 mod context;
-pub(crate) mod deletion;
-pub(crate) mod dicts;
-pub(crate) mod doveadm;
+pub mod deletion;
+pub mod dicts;
+pub mod doveadm;
 mod error;
-pub(crate) mod health;
-pub(crate) mod holds;
-pub(crate) mod invite;
-pub(crate) mod listing;
-pub(crate) mod login;
-pub(crate) mod losses;
-pub(crate) mod mailboxes;
-pub(crate) mod messages;
-pub(crate) mod moment;
-pub(crate) mod passwords;
-pub(crate) mod query;
-pub(crate) mod quota;
-pub(crate) mod rename;
-pub(crate) mod restore;
-pub(crate) mod routing;
-pub(crate) mod scripts;
-pub(crate) mod search;
-pub(crate) mod sessions;
-pub(crate) mod sites;
-pub(crate) mod sync;
-#[cfg(test)]
-mod tests;
-pub(crate) mod undo;
-pub(crate) mod users;
-pub(crate) mod wire;
+pub mod health;
+pub mod holds;
+pub mod invite;
+pub mod listing;
+pub mod login;
+pub mod losses;
+pub mod mailboxes;
+pub mod messages;
+pub mod moment;
+pub mod passwords;
+pub mod query;
+pub mod quota;
+pub mod rename;
+pub mod restore;
+pub mod routing;
+pub mod scripts;
+pub mod search;
+pub mod sessions;
+pub mod sites;
+pub mod sync;
+pub mod undo;
+pub mod users;
+pub mod wire;
 
 use async_trait::async_trait;
 use serde::Serialize;
@@ -51,12 +49,12 @@ use serde::de::DeserializeOwned;
 
 use users::{TargetUser, UserLookup};
 
-pub(crate) use context::AdminContext;
-pub(crate) use error::{AdminError, ErrorKind};
+pub use context::AdminContext;
+pub use error::{AdminError, ErrorKind};
 
 /// An operation on one account. [`AdminContext::at_owner`] runs it from any node.
 #[async_trait]
-pub(crate) trait AccountOperation: Serialize + Send + Sync {
+pub trait AccountOperation: Serialize + Send + Sync {
     type Reply: Serialize + DeserializeOwned + Send;
 
     /// The command that runs this operation, with any flags that it always needs.
@@ -71,7 +69,7 @@ pub(crate) trait AccountOperation: Serialize + Send + Sync {
 
 /// An operation on the site or on one node. Any node can run it.
 #[async_trait]
-pub(crate) trait SiteOperation: Serialize + Send + Sync {
+pub trait SiteOperation: Serialize + Send + Sync {
     type Reply: Serialize + Send;
 
     /// The command that runs this operation, with any flags that it always needs.

@@ -22,7 +22,7 @@ const YEAR_MAX: i32 = 9999;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 #[schemars(with = "String")]
-pub(crate) struct Moment {
+pub struct Moment {
     start: DateTime<Utc>,
     unit: Unit,
 }
@@ -36,7 +36,7 @@ enum Unit {
 
 #[derive(Debug, thiserror::Error)]
 #[error("expected a time such as 2026-12-01T09:30:00Z, a date such as 2026-12-01, or an age such as 2h")]
-pub(crate) struct InvalidMoment;
+pub struct InvalidMoment;
 
 impl Moment {
     /// The first UNIX millisecond, for `--since`.
@@ -55,7 +55,7 @@ impl Moment {
     }
 
     /// Makes this the value of `option` in a command's arguments, before they are forwarded.
-    pub(crate) fn replace_in(self, arguments: &mut [String], option: &str) {
+    pub fn replace_in(self, arguments: &mut [String], option: &str) {
         let joined = format!("{option}=");
         let mut is_value = false;
         for word in arguments.iter_mut().take_while(|word| *word != "--") {

@@ -19,18 +19,18 @@ const PASSWORDS_MAX: usize = 100;
 const LABEL_BYTES_MAX: usize = 128;
 
 #[derive(Serialize)]
-pub(crate) struct AddPassword {
-    pub(crate) label: String,
+pub struct AddPassword {
+    pub label: String,
     /// Empty means all services.
-    pub(crate) services: Vec<String>,
+    pub services: Vec<String>,
     /// A duration such as 90d, or a date.
-    pub(crate) expires: Option<String>,
+    pub expires: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct NewPassword {
-    pub(crate) label: String,
-    pub(crate) password: String,
+pub struct NewPassword {
+    pub label: String,
+    pub password: String,
 }
 
 #[async_trait]
@@ -66,7 +66,7 @@ impl AccountOperation for AddPassword {
 
 impl AddPassword {
     /// Checks the label and the services.
-    pub(crate) fn check(&self) -> Result<(), AdminError> {
+    pub fn check(&self) -> Result<(), AdminError> {
         parse_label(&self.label).map_err(|why| AdminError::usage(format!("invalid label: {why}")))?;
         if let Some(unknown) = self.services.iter().find(|service| !SERVICES.contains(&service.as_str())) {
             let known = SERVICES.join(", ");
@@ -77,13 +77,13 @@ impl AddPassword {
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct RevokePassword {
-    pub(crate) label: String,
+pub struct RevokePassword {
+    pub label: String,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct PasswordRevoked {
-    pub(crate) revoked: String,
+pub struct PasswordRevoked {
+    pub revoked: String,
 }
 
 #[async_trait]
@@ -104,16 +104,16 @@ impl AccountOperation for RevokePassword {
 }
 
 #[derive(Serialize)]
-pub(crate) struct ListPasswords;
+pub struct ListPasswords;
 
 /// Times are UNIX seconds.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct PasswordEntry {
-    pub(crate) label: String,
+pub struct PasswordEntry {
+    pub label: String,
     /// Empty means all services.
-    pub(crate) services: Vec<String>,
-    pub(crate) created: i64,
-    pub(crate) expires: Option<i64>,
+    pub services: Vec<String>,
+    pub created: i64,
+    pub expires: Option<i64>,
 }
 
 #[async_trait]
@@ -134,7 +134,7 @@ impl AccountOperation for ListPasswords {
 
 /// Gets the unexpired passwords with their hashes, for a node that checks a login.
 #[derive(Serialize)]
-pub(crate) struct PasswordsForLogin;
+pub struct PasswordsForLogin;
 
 #[async_trait]
 impl AccountOperation for PasswordsForLogin {
@@ -198,7 +198,7 @@ async fn store(one: &OpenAccount, label: &str, value: Option<Vec<u8>>) -> Result
     Ok(())
 }
 
-pub(crate) fn parse_label(text: &str) -> Result<String, String> {
+pub fn parse_label(text: &str) -> Result<String, String> {
     if !(1..=LABEL_BYTES_MAX).contains(&text.len()) || text.contains(char::is_control) {
         return Err(format!("write 1 to {LABEL_BYTES_MAX} bytes of printable text"));
     }

@@ -23,7 +23,7 @@ const DAY_S: i64 = 86_400;
 
 /// A parsed QUERY that is not yet bound to a mailbox.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum ParsedQuery {
+pub enum ParsedQuery {
     And(Vec<ParsedQuery>),
     Or(Box<ParsedQuery>, Box<ParsedQuery>),
     Not(Box<ParsedQuery>),
@@ -36,7 +36,7 @@ pub(crate) enum ParsedQuery {
 
 impl ParsedQuery {
     /// Parses the arguments. At least one key is required, so selecting every message takes an explicit ALL.
-    pub(crate) fn parse(words: &[String], now_unix_s: i64) -> Result<Self, AdminError> {
+    pub fn parse(words: &[String], now_unix_s: i64) -> Result<Self, AdminError> {
         if words.is_empty() {
             return Err(AdminError::usage("a QUERY is missing: write search keys, or ALL"));
         }

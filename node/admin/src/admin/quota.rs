@@ -10,22 +10,22 @@ use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError};
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct QuotaUsage {
+pub struct QuotaUsage {
     /// In bytes.
-    pub(crate) storage: ResourceUsage,
-    pub(crate) messages: ResourceUsage,
+    pub storage: ResourceUsage,
+    pub messages: ResourceUsage,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ResourceUsage {
-    pub(crate) used: u64,
-    pub(crate) limit: Option<u64>,
+pub struct ResourceUsage {
+    pub used: u64,
+    pub limit: Option<u64>,
     /// Rounded down, so that 100 is reported only when the limit is reached.
-    pub(crate) percent: Option<u64>,
+    pub percent: Option<u64>,
 }
 
 #[derive(Serialize)]
-pub(crate) struct GetQuota;
+pub struct GetQuota;
 
 #[async_trait]
 impl AccountOperation for GetQuota {
@@ -39,7 +39,7 @@ impl AccountOperation for GetQuota {
 
 /// Looks for mail that other programs have delivered or removed, and then reports the usage.
 #[derive(Serialize)]
-pub(crate) struct RecalcQuota;
+pub struct RecalcQuota;
 
 #[async_trait]
 impl AccountOperation for RecalcQuota {
@@ -64,7 +64,7 @@ impl QuotaUsage {
         })
     }
 
-    pub(crate) fn used(&self) -> QuotaAmount {
+    pub fn used(&self) -> QuotaAmount {
         QuotaAmount { bytes: self.storage.used, messages: self.messages.used }
     }
 }

@@ -19,17 +19,17 @@ use crate::services::{RENAMED, Services};
 use crate::time;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct RenameAccount {
-    pub(crate) new_name: String,
+pub struct RenameAccount {
+    pub new_name: String,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct AccountRenamed {
-    pub(crate) user: String,
-    pub(crate) new_name: String,
+pub struct AccountRenamed {
+    pub user: String,
+    pub new_name: String,
     /// The sites that will rename the account as soon as they can.
     #[serde(default)]
-    pub(crate) pending_sites: Vec<String>,
+    pub pending_sites: Vec<String>,
 }
 
 #[async_trait]

@@ -43,7 +43,7 @@ pub(crate) enum AskError {
 
 impl AdminContext {
     /// Runs an operation on the node that owns the user's account.
-    pub(crate) async fn at_owner<O: AccountOperation>(
+    pub async fn at_owner<O: AccountOperation>(
         &self,
         user: &TargetUser,
         operation: &O,
@@ -130,7 +130,7 @@ impl AdminContext {
     }
 }
 
-pub(crate) fn forwarded_call(arguments: Vec<String>) -> Call {
+pub fn forwarded_call(arguments: Vec<String>) -> Call {
     Call { arguments, forwarded: Some(ForwardContext::default()) }
 }
 
@@ -148,19 +148,19 @@ fn ask<'a>(running: &'a NodeContext, node: u8, call: &'a Call) -> BoxFuture<'a, 
     })
 }
 
-pub(crate) fn is_local(running: &NodeContext, record: &UserRecord) -> bool {
+pub fn is_local(running: &NodeContext, record: &UserRecord) -> bool {
     running.services.router.owner(account_id(&record.account)) == OwnerNode::Local
 }
 
 /// Where a command was admitted.
-pub(crate) enum CommandPlacement {
+pub enum CommandPlacement {
     Local,
     At(u8, Box<admin::RemoteCommand>),
 }
 
 /// Finds the account's owner and has it admit the command. Retries if ownership changes or the owner is
 /// unreachable.
-pub(crate) fn begin<'a>(
+pub fn begin<'a>(
     running: &'a NodeContext,
     record: &'a UserRecord,
     call: &'a Call,

@@ -12,22 +12,22 @@ use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 
 #[derive(Serialize)]
-pub(crate) struct ListScripts;
+pub struct ListScripts;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
-pub(crate) struct ScriptList {
-    pub(crate) scripts: Vec<ScriptEntry>,
+pub struct ScriptList {
+    pub scripts: Vec<ScriptEntry>,
     /// The active script, if it does not exist.
     #[serde(skip)]
-    pub(crate) missing: Option<String>,
+    pub missing: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ScriptEntry {
-    pub(crate) name: String,
-    pub(crate) active: bool,
-    pub(crate) bytes: usize,
+pub struct ScriptEntry {
+    pub name: String,
+    pub active: bool,
+    pub bytes: usize,
 }
 
 #[async_trait]
@@ -50,17 +50,17 @@ impl AccountOperation for ListScripts {
 }
 
 #[derive(Serialize)]
-pub(crate) struct GetScript {
-    pub(crate) name: String,
+pub struct GetScript {
+    pub name: String,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ScriptText {
-    pub(crate) name: String,
-    pub(crate) text: String,
+pub struct ScriptText {
+    pub name: String,
+    pub text: String,
     /// The script as it is stored, which may not be UTF-8.
     #[serde(skip)]
-    pub(crate) bytes: Vec<u8>,
+    pub bytes: Vec<u8>,
 }
 
 #[async_trait]
@@ -78,15 +78,15 @@ impl AccountOperation for GetScript {
 
 /// Validates the caller's input, and stores it as a script.
 #[derive(Serialize)]
-pub(crate) struct PutScript {
-    pub(crate) name: String,
-    pub(crate) activate: bool,
+pub struct PutScript {
+    pub name: String,
+    pub activate: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ScriptStored {
-    pub(crate) name: String,
-    pub(crate) activated: bool,
+pub struct ScriptStored {
+    pub name: String,
+    pub activated: bool,
 }
 
 #[async_trait]
@@ -111,14 +111,14 @@ impl AccountOperation for PutScript {
 }
 
 #[derive(Serialize)]
-pub(crate) struct ActivateScript {
+pub struct ActivateScript {
     /// `None` deactivates the active script.
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ScriptActivated {
-    pub(crate) active: Option<String>,
+pub struct ScriptActivated {
+    pub active: Option<String>,
 }
 
 #[async_trait]
@@ -140,13 +140,13 @@ impl AccountOperation for ActivateScript {
 }
 
 #[derive(Serialize)]
-pub(crate) struct DeleteScript {
-    pub(crate) name: String,
+pub struct DeleteScript {
+    pub name: String,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ScriptDeleted {
-    pub(crate) deleted: String,
+pub struct ScriptDeleted {
+    pub deleted: String,
 }
 
 #[async_trait]

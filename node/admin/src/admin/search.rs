@@ -18,39 +18,36 @@ use crate::time;
 /// Messages per search call.
 const BATCH: usize = 100;
 /// Messages per change request.
-pub(crate) const CHANGE_BATCH: usize = 1000;
+pub const CHANGE_BATCH: usize = 1000;
 
 /// The matching messages of one mailbox.
-pub(crate) struct MailboxMatches {
-    pub(crate) name: MailboxName,
-    pub(crate) view: Arc<MailboxView>,
+pub struct MailboxMatches {
+    pub name: MailboxName,
+    pub view: Arc<MailboxView>,
     /// In ascending UID order.
-    pub(crate) messages: Vec<MessageView>,
+    pub messages: Vec<MessageView>,
 }
 
 impl MailboxMatches {
-    pub(crate) fn uids(&self) -> Vec<Uid> {
+    pub fn uids(&self) -> Vec<Uid> {
         self.messages.iter().map(|message| message.uid).collect()
     }
 }
 
 /// The mailboxes to search: either the current views, or views of retained expunged messages.
-pub(crate) type SearchedMailboxes = Vec<(MailboxName, Arc<MailboxView>)>;
+pub type SearchedMailboxes = Vec<(MailboxName, Arc<MailboxView>)>;
 
-pub(crate) fn current_mailboxes(one: &OpenAccount) -> Result<SearchedMailboxes, AdminError> {
+pub fn current_mailboxes(one: &OpenAccount) -> Result<SearchedMailboxes, AdminError> {
     Ok(mailboxes_of(&*one.snapshot()?))
 }
 
-pub(crate) fn mailboxes_of(snapshot: &Snapshot) -> SearchedMailboxes {
+pub fn mailboxes_of(snapshot: &Snapshot) -> SearchedMailboxes {
     let all = snapshot.mailboxes.iter();
     all.filter_map(|(name, entry)| Some((name.clone(), Arc::clone(entry.view.as_ref()?)))).collect()
 }
 
 /// Returns the retained expunged messages, under their former mailbox names and UIDs.
-pub(crate) async fn expunged(
-    context: &AdminContext,
-    one: &OpenAccount,
-) -> Result<SearchedMailboxes, AdminError> {
+pub async fn expunged(context: &AdminContext, one: &OpenAccount) -> Result<SearchedMailboxes, AdminError> {
     let ExpungedMail(mailboxes) = one.account.list_expunged().await?;
     if mailboxes.is_empty()
         && context.running.config.mail.hold_expunged.is_zero()
@@ -66,7 +63,7 @@ pub(crate) async fn expunged(
 
 /// Searches the mailboxes, blocking the thread. If the query needs a message's content, a missing file is a
 /// non-match and any other read failure is an error.
-pub(crate) fn search(
+pub fn search(
     account: &Arc<crate::accounts::Account>,
     mailboxes: &SearchedMailboxes,
     reader: &Reader,
@@ -114,14 +111,14 @@ pub(crate) fn search(
 }
 
 /// Searches the account's current mailboxes on an I/O thread.
-pub(crate) async fn search_account(
+pub async fn search_account(
     one: &OpenAccount,
     typed: &ParsedQuery,
 ) -> Result<Vec<MailboxMatches>, AdminError> {
     search_in(one, current_mailboxes(one)?, typed).await
 }
 
-pub(crate) async fn search_in(
+pub async fn search_in(
     one: &OpenAccount,
     mailboxes: SearchedMailboxes,
     typed: &ParsedQuery,
@@ -133,7 +130,7 @@ pub(crate) async fn search_in(
 }
 
 /// Like [`search_in`], but also returns the missing and damaged messages whose content would have decided.
-pub(crate) async fn search_or_damaged(
+pub async fn search_or_damaged(
     one: &OpenAccount,
     mailboxes: SearchedMailboxes,
     typed: &ParsedQuery,
@@ -171,7 +168,7 @@ fn is_intact(reader: &Reader, view: &MailboxView, message: &MessageView) -> Resu
     }
 }
 
-pub(crate) fn unreadable(name: &MailboxName, message: &MessageView, error: account::ReadError) -> AdminError {
+pub fn unreadable(name: &MailboxName, message: &MessageView, error: account::ReadError) -> AdminError {
     let failure = AdminError::from(error);
     AdminError::new(failure.kind, format!("{name}, UID {}: {failure}", message.uid))
 }

@@ -14,23 +14,23 @@ use crate::cluster::sessions::{LiveSessionInfo, ProxyLink};
 use crate::context::NodeContext;
 
 #[derive(Serialize)]
-pub(crate) struct ListSessions {
-    pub(crate) pattern: Option<String>,
+pub struct ListSessions {
+    pub pattern: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct SessionEntry {
-    pub(crate) session: String,
-    pub(crate) node: u8,
-    pub(crate) protocol: String,
-    pub(crate) user: Option<String>,
-    pub(crate) remote: String,
-    pub(crate) tls: bool,
-    pub(crate) since_unix_s: i64,
-    pub(crate) command: String,
-    pub(crate) mailbox: Option<String>,
+pub struct SessionEntry {
+    pub session: String,
+    pub node: u8,
+    pub protocol: String,
+    pub user: Option<String>,
+    pub remote: String,
+    pub tls: bool,
+    pub since_unix_s: i64,
+    pub command: String,
+    pub mailbox: Option<String>,
     /// The other end, if the session is proxied.
-    pub(crate) via: Option<ProxyLink>,
+    pub via: Option<ProxyLink>,
 }
 
 #[async_trait]
@@ -93,22 +93,22 @@ fn dedup_proxied(mut sessions: Vec<SessionEntry>) -> Vec<SessionEntry> {
 }
 
 #[derive(Serialize)]
-pub(crate) struct KickUser {
+pub struct KickUser {
     /// A name or a pattern.
-    pub(crate) user: String,
+    pub user: String,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct KickReply {
-    pub(crate) kicked: usize,
+pub struct KickReply {
+    pub kicked: usize,
     /// The nodes that may still have sessions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) unreachable: Vec<u8>,
+    pub unreachable: Vec<u8>,
 }
 
 /// One node's share of [`KickUser`].
 #[derive(Serialize, Deserialize)]
-pub(crate) struct EndedSessions {
+pub struct EndedSessions {
     ended: BTreeSet<String>,
 }
 
@@ -143,7 +143,7 @@ impl KickUser {
     ///
     /// A proxied session exists on two nodes, and either end may close first. Both ends return the ID from the
     /// client's node, so that the session is counted once.
-    pub(crate) async fn on_this_node(&self, context: &AdminContext) -> EndedSessions {
+    pub async fn on_this_node(&self, context: &AdminContext) -> EndedSessions {
         let live = &context.running.services.sessions;
         let me = context.running.config.node.id;
         let sessions = live.list();

@@ -15,27 +15,27 @@ use crate::context::NodeContext;
 
 /// Each node's share is its list of [`SiteStatus`].
 #[derive(Default, Serialize)]
-pub(crate) struct GetReplicationStatus {
-    pub(crate) user: Option<String>,
+pub struct GetReplicationStatus {
+    pub user: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
 #[serde(transparent)]
-pub(crate) struct ReplicationStatus {
-    pub(crate) nodes: Vec<NodePeers>,
+pub struct ReplicationStatus {
+    pub nodes: Vec<NodePeers>,
     /// True if all nodes have replied.
     #[serde(skip)]
-    pub(crate) is_complete: bool,
+    pub is_complete: bool,
     /// The user's name, as the user database has it.
     #[serde(skip)]
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
 }
 
 /// One node's view of the peer sites.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct NodePeers {
-    pub(crate) node: u8,
-    pub(crate) sites: Vec<SiteStatus>,
+pub struct NodePeers {
+    pub node: u8,
+    pub sites: Vec<SiteStatus>,
 }
 
 #[async_trait]
@@ -73,7 +73,7 @@ impl ReplicationStatus {
         Self { nodes: vec![own], is_complete: true, user }
     }
 
-    pub(crate) fn summary(&self, site: &str) -> PeerSiteSummary {
+    pub fn summary(&self, site: &str) -> PeerSiteSummary {
         let seen: Vec<_> =
             self.nodes.iter().filter_map(|peers| peers.sites.iter().find(|one| one.site == site)).collect();
         PeerSiteSummary {
@@ -90,32 +90,32 @@ impl ReplicationStatus {
 
 /// The status of a peer site, aggregated over this site's nodes.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct PeerSiteSummary {
-    pub(crate) site: String,
-    pub(crate) up: bool,
+pub struct PeerSiteSummary {
+    pub site: String,
+    pub up: bool,
     /// True if every node has replied and has checked all its accounts.
-    pub(crate) is_known: bool,
-    pub(crate) behind: usize,
-    pub(crate) lag_seconds: f64,
+    pub is_known: bool,
+    pub behind: usize,
+    pub lag_seconds: f64,
 }
 
 #[derive(Serialize)]
-pub(crate) struct RoleChange {
+pub struct RoleChange {
     /// This site's name, as a safeguard against changing the wrong one.
-    pub(crate) site: String,
-    pub(crate) dry_run: bool,
+    pub site: String,
+    pub dry_run: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct SiteRole {
-    pub(crate) site: String,
-    pub(crate) serves: bool,
-    pub(crate) dry_run: bool,
-    pub(crate) others: Vec<PeerSiteSummary>,
+pub struct SiteRole {
+    pub site: String,
+    pub serves: bool,
+    pub dry_run: bool,
+    pub others: Vec<PeerSiteSummary>,
 }
 
 #[derive(Serialize)]
-pub(crate) struct PromoteSite(pub(crate) RoleChange);
+pub struct PromoteSite(pub RoleChange);
 
 #[async_trait]
 impl SiteOperation for PromoteSite {
@@ -129,7 +129,7 @@ impl SiteOperation for PromoteSite {
 }
 
 #[derive(Serialize)]
-pub(crate) struct DemoteSite(pub(crate) RoleChange);
+pub struct DemoteSite(pub RoleChange);
 
 #[async_trait]
 impl SiteOperation for DemoteSite {
@@ -195,14 +195,14 @@ impl RoleChange {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct PauseState {
-    pub(crate) site: String,
-    pub(crate) paused: bool,
+pub struct PauseState {
+    pub site: String,
+    pub paused: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct PauseReplication {
-    pub(crate) site: String,
+pub struct PauseReplication {
+    pub site: String,
 }
 
 #[async_trait]
@@ -217,8 +217,8 @@ impl SiteOperation for PauseReplication {
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ResumeReplication {
-    pub(crate) site: String,
+pub struct ResumeReplication {
+    pub site: String,
 }
 
 #[async_trait]
@@ -258,11 +258,11 @@ impl PauseState {
 
 /// Offers an account to the peer sites now, even if they have refused it.
 #[derive(Serialize)]
-pub(crate) struct RetryReplication;
+pub struct RetryReplication;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ReplicationRetried {
-    pub(crate) user: String,
+pub struct ReplicationRetried {
+    pub user: String,
 }
 
 #[async_trait]

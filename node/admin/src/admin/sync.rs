@@ -24,30 +24,30 @@ use crate::time;
 
 /// The fields are the options of `roost dsync sync`.
 #[derive(Default, Serialize)]
-pub(crate) struct SyncAccount {
+pub struct SyncAccount {
     /// A URL or a path.
-    pub(crate) with: String,
+    pub with: String,
     /// Allows removing a large part of the account.
-    pub(crate) yes: bool,
+    pub yes: bool,
     #[serde(rename = "mailbox")]
-    pub(crate) only: Vec<String>,
+    pub only: Vec<String>,
     #[serde(rename = "skip")]
-    pub(crate) skipped: Vec<String>,
-    pub(crate) remember_as: Option<String>,
+    pub skipped: Vec<String>,
+    pub remember_as: Option<String>,
     /// In KiB per second.
-    pub(crate) throttle: Option<u64>,
+    pub throttle: Option<u64>,
 
-    pub(crate) source_password: Option<String>,
+    pub source_password: Option<String>,
     /// Set if `source_password` is a token that the caller has read from this file.
-    pub(crate) token_file: Option<PathBuf>,
-    pub(crate) master: Option<String>,
-    pub(crate) source_ca: Option<PathBuf>,
-    pub(crate) plaintext: bool,
+    pub token_file: Option<PathBuf>,
+    pub master: Option<String>,
+    pub source_ca: Option<PathBuf>,
+    pub plaintext: bool,
 
     /// Unless it is empty, only the messages that match this query are added.
-    pub(crate) import_query: Vec<String>,
-    pub(crate) import_into: Option<String>,
-    pub(crate) import_subscribe: bool,
+    pub import_query: Vec<String>,
+    pub import_into: Option<String>,
+    pub import_subscribe: bool,
 }
 
 #[async_trait]
@@ -62,11 +62,7 @@ impl AccountOperation for SyncAccount {
 }
 
 /// Runs a job until it ends or the caller disconnects.
-pub(crate) async fn run(
-    context: &AdminContext,
-    one: &OpenAccount,
-    job: &SyncJob,
-) -> Result<Report, AdminError> {
+pub async fn run(context: &AdminContext, one: &OpenAccount, job: &SyncJob) -> Result<Report, AdminError> {
     let (progress, mut seen) = watch::channel(SyncProgress::default());
     let account = Arc::clone(&one.account);
     let environment = SyncEnvironment {
@@ -98,7 +94,7 @@ pub(crate) async fn run(
     report.map_err(|error| failure(job, error))
 }
 
-pub(crate) fn job(
+pub fn job(
     context: &AdminContext,
     one: &OpenAccount,
     source: &SyncAccount,

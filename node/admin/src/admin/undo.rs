@@ -14,36 +14,36 @@ use super::{AccountOperation, AdminContext, AdminError};
 use crate::time;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct UndoRemovals {
-    pub(crate) since: Moment,
+pub struct UndoRemovals {
+    pub since: Moment,
     /// Only report what would come back
     #[serde(default)]
-    pub(crate) dry_run: bool,
+    pub dry_run: bool,
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct RemovalsUndone {
-    pub(crate) dry_run: bool,
+pub struct RemovalsUndone {
+    pub dry_run: bool,
     /// The number of messages that came back
-    pub(crate) messages: u64,
-    pub(crate) mailboxes: Vec<MailboxUndone>,
+    pub messages: u64,
+    pub mailboxes: Vec<MailboxUndone>,
     /// The number of removed messages that were only moved, or had been restored in another way
-    pub(crate) present: u64,
+    pub present: u64,
     /// The number of removed messages whose bodies are missing at this site
-    pub(crate) lost: u64,
+    pub lost: u64,
     /// The time of the last removal whose mail is no longer kept at this site, if it is in the period
-    pub(crate) not_kept_until: Option<String>,
+    pub not_kept_until: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct MailboxUndone {
-    pub(crate) mailbox: String,
-    pub(crate) recreated: bool,
-    pub(crate) messages: u64,
+pub struct MailboxUndone {
+    pub mailbox: String,
+    pub recreated: bool,
+    pub messages: u64,
 }
 
 impl UndoRemovals {
-    pub(crate) fn check(&self) -> Result<(), AdminError> {
+    pub fn check(&self) -> Result<(), AdminError> {
         if self.since.start_ms() > time::wall().unix_ms() {
             return Err(AdminError::usage(format!("--since {} is in the future", self.since)));
         }

@@ -13,17 +13,17 @@ use crate::services::Services;
 
 /// Which names an operation accepts.
 #[derive(Clone, Copy)]
-pub(crate) enum UserLookup {
+pub enum UserLookup {
     /// Those that have a user or an account.
     Current,
     /// Also those that have neither since a deletion.
     EvenIfDeleted,
 }
 
-pub(crate) struct TargetUser {
+pub struct TargetUser {
     /// The name that the caller gave, which can be an alias.
-    pub(crate) name: String,
-    pub(crate) record: UserRecord,
+    pub name: String,
+    pub record: UserRecord,
 }
 
 impl From<UserRecord> for TargetUser {
@@ -34,32 +34,32 @@ impl From<UserRecord> for TargetUser {
 
 /// One user's open account.
 #[derive(Clone)]
-pub(crate) struct OpenAccount {
-    pub(crate) record: UserRecord,
-    pub(crate) account: Arc<Account>,
-    pub(crate) services: Arc<Services>,
+pub struct OpenAccount {
+    pub record: UserRecord,
+    pub account: Arc<Account>,
+    pub services: Arc<Services>,
 }
 
 impl OpenAccount {
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.record.user.as_str()
     }
 
-    pub(crate) fn snapshot(&self) -> Result<Arc<account::Snapshot>, AdminError> {
+    pub fn snapshot(&self) -> Result<Arc<account::Snapshot>, AdminError> {
         self.account.snapshot().ok_or_else(|| AdminError::try_again("the account was closed meanwhile"))
     }
 
-    pub(crate) fn reader(&self) -> Result<account::reader::Reader, AdminError> {
+    pub fn reader(&self) -> Result<account::reader::Reader, AdminError> {
         self.account.reader().ok_or_else(|| AdminError::try_again("the account was closed meanwhile"))
     }
 }
 
-pub(crate) fn is_pattern(user: &str) -> bool {
+pub fn is_pattern(user: &str) -> bool {
     user.contains(['*', '?'])
 }
 
 impl AdminContext {
-    pub(crate) fn target<'a>(
+    pub fn target<'a>(
         &'a self,
         name: &'a str,
         lookup: UserLookup,
@@ -73,7 +73,7 @@ impl AdminContext {
         })
     }
 
-    pub(crate) async fn find_even_if_deleted(&self, name: &str) -> Result<UserRecord, AdminError> {
+    pub async fn find_even_if_deleted(&self, name: &str) -> Result<UserRecord, AdminError> {
         self.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
         let services = &self.running.services;
         let found = self.find_user(name).await;
@@ -87,7 +87,7 @@ impl AdminContext {
     }
 
     /// Finds a user, or an account without one, by its name or its id. Creates nothing.
-    pub(crate) fn find_user<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<UserRecord, AdminError>> {
+    pub fn find_user<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<UserRecord, AdminError>> {
         Box::pin(async move {
             self.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
             let services = &self.running.services;
@@ -117,7 +117,7 @@ impl AdminContext {
     }
 
     /// See [`Services::has_account`].
-    pub(crate) async fn has_account(&self, record: &UserRecord) -> Result<bool, AdminError> {
+    pub async fn has_account(&self, record: &UserRecord) -> Result<bool, AdminError> {
         match self.running.services.has_account(record).await {
             Err(AccountError::NotRun(why)) => Err(why.into()),
             found => found.map_err(AdminError::try_again),
@@ -125,7 +125,7 @@ impl AdminContext {
     }
 
     /// Like [`Self::open`], but fails instead of creating the account.
-    pub(crate) async fn open_existing(&self, record: &UserRecord) -> Result<OpenAccount, AdminError> {
+    pub async fn open_existing(&self, record: &UserRecord) -> Result<OpenAccount, AdminError> {
         if !self.has_account(record).await? {
             return Err(AdminError::new(ErrorKind::NoUser, format!("{} has no account", record.user)));
         }
@@ -133,7 +133,7 @@ impl AdminContext {
     }
 
     /// Opens an account that this node owns.
-    pub(crate) async fn open(&self, record: &UserRecord) -> Result<OpenAccount, AdminError> {
+    pub async fn open(&self, record: &UserRecord) -> Result<OpenAccount, AdminError> {
         let services = Arc::clone(&self.running.services);
         let opened = services.open_for_command(record).await;
         let account =

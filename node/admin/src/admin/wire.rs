@@ -20,12 +20,12 @@ use super::{AccountOperation, AdminError, ErrorKind, SiteOperation};
 const REPLY_BYTES_MAX: usize = 64 << 20;
 const ERROR_PREFIX: &str = "roost: ";
 
-pub(crate) fn for_site<O: SiteOperation>(operation: &O) -> Vec<String> {
+pub fn for_site<O: SiteOperation>(operation: &O) -> Vec<String> {
     encode(O::COMMAND, O::OPERANDS, json!(operation))
 }
 
 /// Fails if the receiver would take the name for a pattern.
-pub(crate) fn for_user<O: AccountOperation>(operation: &O, user: &str) -> Result<Vec<String>, AdminError> {
+pub fn for_user<O: AccountOperation>(operation: &O, user: &str) -> Result<Vec<String>, AdminError> {
     if is_pattern(user) && !O::OPERANDS.contains(&"user") {
         return Err(AdminError::no_user(user));
     }
@@ -33,13 +33,13 @@ pub(crate) fn for_user<O: AccountOperation>(operation: &O, user: &str) -> Result
 }
 
 /// For a command with the option `--user`, which takes a name or a pattern.
-pub(crate) fn for_users<O: AccountOperation>(operation: &O, users: &str) -> Vec<String> {
+pub fn for_users<O: AccountOperation>(operation: &O, users: &str) -> Vec<String> {
     let operands: Vec<&str> = O::OPERANDS.iter().copied().filter(|name| *name != "user").collect();
     encode(O::COMMAND, &operands, with_user(operation, users))
 }
 
 /// Makes encoded arguments ask for the text output instead of JSON.
-pub(crate) fn with_text_reply(mut arguments: Vec<String>) -> Vec<String> {
+pub fn with_text_reply(mut arguments: Vec<String>) -> Vec<String> {
     arguments.split_off(1)
 }
 
@@ -80,7 +80,7 @@ fn words(value: &Value) -> Vec<String> {
 }
 
 /// An error or a warning, as a command sends it.
-pub(crate) fn error_line(message: impl std::fmt::Display) -> String {
+pub fn error_line(message: impl std::fmt::Display) -> String {
     format!("{ERROR_PREFIX}{message}\n")
 }
 
@@ -107,14 +107,12 @@ pub(super) async fn collect(mut replies: Replies) -> Result<Vec<u8>, AdminError>
     }
 }
 
-pub(crate) fn decode<R: DeserializeOwned>(output: &[u8]) -> Result<R, AdminError> {
+pub fn decode<R: DeserializeOwned>(output: &[u8]) -> Result<R, AdminError> {
     serde_json::from_slice(output).map_err(unreadable)
 }
 
 /// Decodes the replies for the users of a pattern. A user for whom the operation failed has none.
-pub(crate) fn decode_by_user<R: DeserializeOwned>(
-    output: &[u8],
-) -> Result<BTreeMap<String, Option<R>>, AdminError> {
+pub fn decode_by_user<R: DeserializeOwned>(output: &[u8]) -> Result<BTreeMap<String, Option<R>>, AdminError> {
     let mut replies = BTreeMap::new();
     for (user, value) in decode::<BTreeMap<String, Value>>(output)? {
         let reply = if value["error"].is_string() {
@@ -128,7 +126,7 @@ pub(crate) fn decode_by_user<R: DeserializeOwned>(
 }
 
 /// What stands for a user's reply if the operation failed.
-pub(crate) fn error_value(error: &AdminError) -> Value {
+pub fn error_value(error: &AdminError) -> Value {
     json!({ "error": error.message, "exit": error.kind.exit_code() })
 }
 

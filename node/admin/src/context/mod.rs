@@ -6,7 +6,7 @@ mod bucket_probe;
 pub mod health;
 mod link_report;
 pub mod report;
-pub(crate) mod settings;
+pub mod settings;
 pub mod tokens;
 pub mod verdict;
 
@@ -52,7 +52,7 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
-    pub(crate) async fn refresh_roster(&self) -> Result<(), RosterRefusal> {
+    pub async fn refresh_roster(&self) -> Result<(), RosterRefusal> {
         let roster = Arc::clone(&self.roster);
         let refreshed = self.services.threads.run_for_site(move || roster.refresh()).await;
         let refreshed = refreshed.map_err(|why| RosterRefusal::Unavailable(why.to_string()))?;
@@ -60,7 +60,7 @@ impl NodeContext {
     }
 
     /// See [`RosterStore::change`].
-    pub(crate) async fn change_roster<T: Send + 'static>(
+    pub async fn change_roster<T: Send + 'static>(
         &self,
         edit: impl Fn(&mut Roster) -> Result<T, RosterRefusal> + Send + 'static,
     ) -> Result<T, RosterRefusal> {

@@ -22,10 +22,10 @@ use crate::frontend::tls::Resolver;
 use crate::telemetry::metrics::ByResult;
 use crate::time;
 
-pub(crate) const SAMPLE_S: u64 = 5;
-pub(crate) const SAMPLES: usize = 120;
+pub const SAMPLE_S: u64 = 5;
+pub const SAMPLES: usize = 120;
 /// Replication is late when it is this far behind.
-pub(crate) const LAG_S_MAX: f64 = 60.0;
+pub const LAG_S_MAX: f64 = 60.0;
 const ARBITER: &str = "arbiter";
 const ACCOUNTS_MAX: usize = 20;
 /// A silent edge is reported for this long.
@@ -38,10 +38,10 @@ const PROBE_POLL: Duration = Duration::from_millis(20);
 type Pairs = Vec<[serde_json::Value; 2]>;
 
 pub struct Monitoring {
-    pub(crate) tokens: Arc<Tokens>,
+    pub tokens: Arc<Tokens>,
     certificates: Arc<Resolver>,
     /// Each edge's last poll, and its time.
-    pub(crate) edges: Mutex<BTreeMap<u8, (EdgeStatus, i64)>>,
+    pub edges: Mutex<BTreeMap<u8, (EdgeStatus, i64)>>,
     history: Mutex<VecDeque<HealthSample>>,
     /// Since when each node or site has been down, as far as this process knows.
     down_since: Mutex<BTreeMap<String, i64>>,
@@ -94,7 +94,7 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    pub(crate) fn is_arbiter(&self) -> bool {
+    pub fn is_arbiter(&self) -> bool {
         self.role == ARBITER
     }
 }
@@ -118,7 +118,7 @@ pub struct LinkReport {
 }
 
 impl Monitoring {
-    pub(crate) fn new(tokens: Arc<Tokens>, certificates: Arc<Resolver>) -> Self {
+    pub fn new(tokens: Arc<Tokens>, certificates: Arc<Resolver>) -> Self {
         Self {
             tokens,
             certificates,
@@ -334,7 +334,7 @@ impl NodeContext {
 }
 
 /// Records the values for the dashboard's charts, and notes when a node or site goes down.
-pub(crate) async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
+pub async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
     let mut before = 0;
     while tokio::time::timeout(Duration::from_secs(SAMPLE_S), ended.wait_for(|ended| *ended)).await.is_err() {
         let count = |result| {

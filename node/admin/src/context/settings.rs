@@ -16,7 +16,7 @@ const ON_ALL_NODES: &str = "mail.account_dir mail.name_escape mail.owner mail.ho
     quirks.imap_separator quirks.imap_below_inbox";
 
 /// By key.
-pub(crate) type Digests = BTreeMap<String, String>;
+pub type Digests = BTreeMap<String, String>;
 
 pub(crate) fn for_nodes(config: &Config) -> Digests {
     let mut all = digests(config, AT_ALL_SITES.split(' ').chain(ON_ALL_NODES.split(' ')));
@@ -28,7 +28,7 @@ pub(crate) fn for_nodes(config: &Config) -> Digests {
     all
 }
 
-pub(crate) fn for_site(config: &Config, peer: &ReplicationSite) -> Digests {
+pub fn for_site(config: &Config, peer: &ReplicationSite) -> Digests {
     let mut all = digests(config, AT_ALL_SITES.split(' '));
     all.insert("replication.site.users".to_owned(), digest(&users_of(peer)));
     all
@@ -68,7 +68,7 @@ fn digest(text: &str) -> String {
 }
 
 /// Every key that has a value, by its dotted name, as text.
-pub(crate) fn keys(config: &Config) -> BTreeMap<String, String> {
+pub fn keys(config: &Config) -> BTreeMap<String, String> {
     let mut keys = BTreeMap::new();
     let shown = config::show(config, false);
     match toml::from_str::<toml::Table>(&shown) {

@@ -5,14 +5,14 @@ use parking_lot::RwLock;
 use subtle::ConstantTimeEq;
 
 pub struct Tokens {
-    pub(crate) metrics: Option<String>,
-    pub(crate) api: RwLock<Vec<(String, ApiClient)>>,
+    pub metrics: Option<String>,
+    pub api: RwLock<Vec<(String, ApiClient)>>,
 }
 
 #[derive(Clone, PartialEq)]
-pub(crate) struct ApiClient {
-    pub(crate) name: String,
-    pub(crate) scope: ApiScope,
+pub struct ApiClient {
+    pub name: String,
+    pub scope: ApiScope,
 }
 
 impl Tokens {
@@ -22,12 +22,12 @@ impl Tokens {
         std::mem::replace(&mut *self.api.write(), new.clone()) != new
     }
 
-    pub(crate) fn client(&self, given: &str) -> Option<ApiClient> {
+    pub fn client(&self, given: &str) -> Option<ApiClient> {
         self.api.read().iter().find(|(token, _)| is_same(token, given)).map(|(_, client)| client.clone())
     }
 }
 
 /// Compares in constant time.
-pub(crate) fn is_same(token: &str, given: &str) -> bool {
+pub fn is_same(token: &str, given: &str) -> bool {
     token.as_bytes().ct_eq(given.as_bytes()).into()
 }

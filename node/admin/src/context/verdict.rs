@@ -12,14 +12,14 @@ use super::report::{LAG_S_MAX, LinkReport, NodeReport};
 use crate::frontend::edge_protocol::EdgeStatus;
 use crate::time::format;
 
-pub(crate) const DAY_S: i64 = 86_400;
-pub(crate) const CERTIFICATE_DAYS_MIN: i64 = 14;
-pub(crate) const FREE_PERCENT_MIN: u64 = 5;
-pub(crate) const SKEW_S_MAX: u64 = 60;
-pub(crate) const SET_CLOCKS: &str = "Synchronize the clocks, for example with chrony.";
+pub const DAY_S: i64 = 86_400;
+pub const CERTIFICATE_DAYS_MIN: i64 = 14;
+pub const FREE_PERCENT_MIN: u64 = 5;
+pub const SKEW_S_MAX: u64 = 60;
+pub const SET_CLOCKS: &str = "Synchronize the clocks, for example with chrony.";
 const NO_SPARE_VOTE: &str =
     "The loss of either node would stop the site: add a vote with `roost invite arbiter`.";
-pub(crate) const EDGE_SILENCE_S_MAX: i64 = 10;
+pub const EDGE_SILENCE_S_MAX: i64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -51,7 +51,7 @@ pub struct HealthFinding {
 }
 
 impl HealthFinding {
-    pub(crate) fn new(status: HealthLevel, reason: String, next_step: &str) -> Self {
+    pub fn new(status: HealthLevel, reason: String, next_step: &str) -> Self {
         Self { status, reason, next_step: next_step.to_owned() }
     }
 }
@@ -96,7 +96,7 @@ impl SiteHealth {
 }
 
 /// The worst report about each peer site.
-pub(crate) fn links(nodes: &[NodeReport]) -> impl Iterator<Item = &LinkReport> {
+pub fn links(nodes: &[NodeReport]) -> impl Iterator<Item = &LinkReport> {
     let mut all: Vec<_> = nodes.iter().flat_map(|node| &node.sites).collect();
     all.sort_by_key(|link| {
         (link.failure.is_some(), link.lag_seconds > LAG_S_MAX, !link.has_sent_all, link.lag_seconds as u64)
@@ -105,14 +105,14 @@ pub(crate) fn links(nodes: &[NodeReport]) -> impl Iterator<Item = &LinkReport> {
 }
 
 /// The latest poll of each edge.
-pub(crate) fn edges(nodes: &[NodeReport]) -> impl Iterator<Item = &(EdgeStatus, i64)> {
+pub fn edges(nodes: &[NodeReport]) -> impl Iterator<Item = &(EdgeStatus, i64)> {
     let mut all: Vec<_> = nodes.iter().flat_map(|node| &node.edges).collect();
     all.sort_by_key(|(_, silence)| -silence);
     all.into_iter().map(|edge| (&edge.0.name, edge)).collect::<BTreeMap<_, _>>().into_values()
 }
 
 /// For each certificate name, the earliest expiry and the node or edge that has it.
-pub(crate) fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, (i64, &str)> {
+pub fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, (i64, &str)> {
     let hosts = nodes
         .iter()
         .map(|node| (&node.name, &node.certificates))
@@ -124,7 +124,7 @@ pub(crate) fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, (i64, &str)> 
     all.into_iter().collect()
 }
 
-pub(crate) fn since(unix_s: i64) -> String {
+pub fn since(unix_s: i64) -> String {
     format!("since {} UTC", format::text(unix_s))
 }
 

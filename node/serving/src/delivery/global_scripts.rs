@@ -21,7 +21,7 @@ use super::evaluate::ScriptCache;
 /// File name suffix of the scripts in `sieve.global`.
 const ENDING: &str = ".sieve";
 
-pub(crate) struct GlobalScripts {
+pub struct GlobalScripts {
     fs: Arc<dyn Fs>,
 
     global: Option<PathBuf>,
@@ -49,7 +49,7 @@ struct LoadedScript {
 type ScriptStamp = Option<(SystemTime, u64)>;
 
 impl GlobalScripts {
-    pub(crate) fn read(config: &config::Sieve, fs: Arc<dyn Fs>) -> Result<Self> {
+    pub fn read(config: &config::Sieve, fs: Arc<dyn Fs>) -> Result<Self> {
         let required = config.sources().filter_map(|(key, source)| {
             if let ScriptSource::Required(path) = source { Some((key, path)) } else { None }
         });

@@ -15,14 +15,14 @@
 
 pub(crate) mod edit_header;
 pub(crate) mod evaluate;
-pub(crate) mod global_scripts;
+pub mod global_scripts;
 mod hook;
 mod imap_events;
 pub(crate) mod log_limit;
 pub(crate) mod outgoing;
 pub(crate) mod progress;
 mod report;
-pub(crate) mod run_scripts;
+pub mod run_scripts;
 mod shared_mailbox;
 pub(crate) mod submission;
 

@@ -14,7 +14,7 @@ use super::{DeliveryContext, Filter};
 use crate::accounts::Account;
 use crate::time;
 
-pub(crate) fn options(config: &config::Config) -> Result<RunOptions> {
+pub fn options(config: &config::Config) -> Result<RunOptions> {
     let source = |key: &str, ScoreHeader { header, kind, max, texts }: &ScoreHeader| {
         let kind = match kind {
             ScoreType::Score => ScoreKind::Number,

@@ -524,7 +524,7 @@ impl ClientConnection {
     }
 
     /// Writes all of `pending`. Fails if the client accepts nothing for `output_stall`.
-    pub(crate) async fn write(&mut self, pending: &mut Vec<Bytes>) -> io::Result<()> {
+    pub async fn write(&mut self, pending: &mut Vec<Bytes>) -> io::Result<()> {
         let mut joined: Bytes = match pending.len() {
             0 => return Ok(()),
             1 => pending.remove(0),
@@ -602,7 +602,7 @@ impl ClientConnection {
 }
 
 /// Reads from the socket once, and lends the bytes to `receive`.
-pub(crate) async fn read_with<T>(stream: &mut Stream, mut receive: impl FnMut(&[u8]) -> T) -> io::Result<T> {
+pub async fn read_with<T>(stream: &mut Stream, mut receive: impl FnMut(&[u8]) -> T) -> io::Result<T> {
     poll_fn(|cx| {
         READ_BUFFER.with(|buffer| {
             let mut buffer = buffer.borrow_mut();
@@ -626,20 +626,20 @@ async fn changed(changes: Option<&mut AccountChanges>) {
     }
 }
 
-pub(crate) async fn sleep_until(deadline: Option<Instant>) {
+pub async fn sleep_until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => std::future::pending().await,
     }
 }
 
-pub(crate) async fn stopped(stopping: &mut watch::Receiver<bool>) {
+pub async fn stopped(stopping: &mut watch::Receiver<bool>) {
     if stopping.wait_for(|stopping| *stopping).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-pub(crate) fn broken(error: &io::Error) -> CloseReason {
+pub fn broken(error: &io::Error) -> CloseReason {
     if error.kind() == io::ErrorKind::TimedOut {
         return CloseReason::TimedOut("the client stopped reading");
     }

@@ -18,7 +18,7 @@ use rpc::peer::PeerTransport;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 /// An edge closes a connection that has been unused for this long. A node waits twice as long.
-pub(crate) const UNUSED_MAX: Duration = Duration::from_secs(60);
+pub const UNUSED_MAX: Duration = Duration::from_secs(60);
 
 const LENGTH_BYTES: usize = 4;
 const FRAME_BYTES_MAX: usize = 64 << 10;
@@ -26,7 +26,7 @@ const FRAME_BYTES_MAX: usize = 64 << 10;
 const DISCARDED_BYTES_MAX: u64 = 256 << 10;
 
 /// Reads and writes the bytes of the current session.
-pub(crate) struct EdgeConnection {
+pub struct EdgeConnection {
     transport: Box<dyn PeerTransport>,
     incoming: Incoming,
     /// The part of the last frame that the transport has not taken yet.
@@ -44,12 +44,12 @@ enum Incoming {
 const NEXT_FRAME: Incoming = Incoming::Length { bytes: [0; LENGTH_BYTES], filled: 0 };
 
 impl EdgeConnection {
-    pub(crate) fn new(transport: Box<dyn PeerTransport>) -> Self {
+    pub fn new(transport: Box<dyn PeerTransport>) -> Self {
         Self { transport, incoming: NEXT_FRAME, unsent: BytesMut::new(), has_sent_end: false }
     }
 
     /// Ends the current session, and discards what the other side still sends for it.
-    pub(crate) async fn end_session(mut self) -> io::Result<Self> {
+    pub async fn end_session(mut self) -> io::Result<Self> {
         self.shutdown().await?;
         if self.incoming != Incoming::Ended {
             tokio::io::copy(&mut (&mut self).take(DISCARDED_BYTES_MAX), &mut tokio::io::sink()).await?;
@@ -153,15 +153,15 @@ impl AsyncWrite for EdgeConnection {
 
 /// Lends a connection to a session, which takes its stream for good.
 #[derive(Clone)]
-pub(crate) struct LentConnection(Arc<Mutex<EdgeConnection>>);
+pub struct LentConnection(Arc<Mutex<EdgeConnection>>);
 
 impl LentConnection {
-    pub(crate) fn new(connection: EdgeConnection) -> Self {
+    pub fn new(connection: EdgeConnection) -> Self {
         Self(Arc::new(Mutex::new(connection)))
     }
 
     /// Fails if the session still has its copy.
-    pub(crate) fn take_back(self) -> io::Result<EdgeConnection> {
+    pub fn take_back(self) -> io::Result<EdgeConnection> {
         let connection = Arc::into_inner(self.0).ok_or(io::ErrorKind::ResourceBusy)?;
         Ok(connection.into_inner())
     }

@@ -14,7 +14,7 @@ use session::LoginFailed;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The sessions at a node are closed when it has been silent for this long, so that their clients reconnect.
-pub(crate) const NODE_LOST_AFTER: Duration = Duration::from_secs(6);
+pub const NODE_LOST_AFTER: Duration = Duration::from_secs(6);
 
 const MESSAGE_BYTES_MAX: u32 = 512 << 10;
 

@@ -43,7 +43,7 @@ impl std::fmt::Display for StaleFile {
     }
 }
 
-pub(crate) fn configured(config: &Config) -> BTreeSet<&PathBuf> {
+pub fn configured(config: &Config) -> BTreeSet<&PathBuf> {
     let tls = &config.tls;
     let cluster = &config.cluster.tls;
     // `cluster.tls.revoked` is left out, because an old copy of it would admit a revoked node.

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One connection's view of the node's lease state.
 pub struct ConnectionLease {
-    pub(crate) changes: Option<watch::Receiver<LeaseState>>,
+    pub changes: Option<watch::Receiver<LeaseState>>,
     /// True if the client has been warned that data may be stale.
     warned: bool,
 }

@@ -165,7 +165,7 @@ impl BoundListener {
         }
     }
 
-    pub(crate) async fn accept(&self) -> std::io::Result<(Stream, IpAddr)> {
+    pub async fn accept(&self) -> std::io::Result<(Stream, IpAddr)> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
@@ -371,7 +371,7 @@ async fn serve_connection(
     span.in_scope(|| log_end(&closing, remote));
 }
 
-pub(crate) fn connection(front: &ListenerContext, remote: IpAddr, tls: bool) -> Connection {
+pub fn connection(front: &ListenerContext, remote: IpAddr, tls: bool) -> Connection {
     let auth = &front.auth;
     let loopback = auth.is_local(remote);
     let mechanisms = |tls| auth.mechanisms(tls, loopback).into_iter().map(str::to_owned).collect();

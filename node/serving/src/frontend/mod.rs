@@ -6,7 +6,7 @@ pub mod backend;
 pub mod clients;
 pub mod connection;
 pub mod deflate;
-pub(crate) mod edge_connection;
+pub mod edge_connection;
 mod edge_login;
 pub mod edge_protocol;
 pub mod fuzz;

@@ -129,14 +129,14 @@ impl ProxyFlows {
 
 /// One direction of the relay.
 #[derive(Default)]
-pub(crate) struct ProxyFlow {
+pub struct ProxyFlow {
     /// Bytes that were read but not yet written.
-    pub(crate) pending: Bytes,
-    pub(crate) ended: bool,
-    pub(crate) done: bool,
+    pub pending: Bytes,
+    pub ended: bool,
+    pub done: bool,
 }
 
-pub(crate) enum BrokenSide {
+pub enum BrokenSide {
     Source,
     Sink,
 }
@@ -386,7 +386,7 @@ fn poll_relay(
 
 impl ProxyFlow {
     /// Copies until a read or write would block. Ready once the source has ended and everything is written.
-    pub(crate) fn poll<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    pub fn poll<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         &mut self,
         cx: &mut Context<'_>,
         source: &mut R,

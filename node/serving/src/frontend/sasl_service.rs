@@ -128,7 +128,7 @@ fn take_exchange(waiting: &mut VecDeque<(u32, SaslExchange)>, id: u32) -> Option
 }
 
 /// Reads the rest of a line into `line`, without the LF. Returns false if the MTA has disconnected.
-pub(crate) async fn next_line<R: AsyncBufReadExt + Unpin>(
+pub async fn next_line<R: AsyncBufReadExt + Unpin>(
     read: &mut R,
     line: &mut Vec<u8>,
 ) -> std::io::Result<bool> {

@@ -179,7 +179,7 @@ pub(crate) fn groups_of(user: &UserRecord) -> Vec<String> {
 
 impl Services {
     /// Looks up a user's groups, for ACL checks.
-    pub(crate) async fn acl_identity(&self, user: String) -> Result<AclPrincipal, auth::Unavailable> {
+    pub async fn acl_identity(&self, user: String) -> Result<AclPrincipal, auth::Unavailable> {
         let own = self.auth.lookup(&user).await?;
         Ok(AclPrincipal { user, groups: own.as_ref().map(groups_of).unwrap_or_default() })
     }

@@ -2,9 +2,9 @@
 //!
 //! The layers above add their own methods to [`Services`]. The layers below take only the handles they use.
 
-pub(crate) mod backup;
-pub(crate) mod lifecycle;
-pub(crate) mod private_index;
+pub mod backup;
+pub mod lifecycle;
+pub mod private_index;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -52,8 +52,8 @@ pub struct Services {
     pub threads: Arc<IoPool>,
     pub homes: Homes,
     pub directory: Arc<AccountDirectory>,
-    pub(crate) lifecycle: lifecycle::LifecycleState,
-    pub(crate) backups: backup::Backups,
+    pub lifecycle: lifecycle::LifecycleState,
+    pub backups: backup::Backups,
     pub sessions: Arc<SessionTable>,
     pub sessions_per_user_max: usize,
     pub shares: Arc<crate::budgets::shares::Shares>,
@@ -72,7 +72,7 @@ pub struct Services {
     /// Entry point for shared-mailbox sessions whose target account is on this node.
     pub local_shared: LocalSharedQueue,
     pub sharing: Arc<Sharing>,
-    pub(crate) private_indexes: private_index::PrivateIndexes,
+    pub private_indexes: private_index::PrivateIndexes,
     /// How mailbox names are represented in IMAP.
     pub names: MailboxNaming,
 }
@@ -118,7 +118,7 @@ impl Services {
     }
 
     /// Like [`Self::open_replica`], for background work that can meet a deletion. It never starts the next generation.
-    pub(crate) async fn open_generation(
+    pub async fn open_generation(
         &self,
         record: &UserRecord,
         of: Generation,
@@ -129,7 +129,7 @@ impl Services {
     }
 
     /// Whether the account's files at this site belong to that generation.
-    pub(crate) fn has_generation(&self, record: &UserRecord, generation: Generation) -> bool {
+    pub fn has_generation(&self, record: &UserRecord, generation: Generation) -> bool {
         self.directory.catalog.read().entry(&record.account).applied == generation
     }
 
@@ -137,7 +137,7 @@ impl Services {
     ///
     /// A deletion leaves the directories that hold other files, or that the user cannot remove. They are no account,
     /// and background work that opened them would start the next generation.
-    pub(crate) async fn has_account(&self, record: &UserRecord) -> Result<bool, AccountError> {
+    pub async fn has_account(&self, record: &UserRecord) -> Result<bool, AccountError> {
         let entry = self.directory.catalog.read().entry(&record.account);
         if entry.record.exists() || entry.is_deletion_pending() {
             return Ok(entry.record.exists());
@@ -236,7 +236,7 @@ impl Services {
     }
 }
 
-pub(crate) const RENAMED: &str = "this account has another name now: log in again";
+pub const RENAMED: &str = "this account has another name now: log in again";
 
 impl Services {
     /// The file system for a user's home and store.

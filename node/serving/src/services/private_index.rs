@@ -17,14 +17,14 @@ use super::Services;
 use crate::accounts::Account;
 
 /// Where Dovecot kept the flags.
-pub(crate) struct PrivateIndexes {
+pub struct PrivateIndexes {
     shared: Option<UserPath>,
     /// By the user of each public namespace.
     public: HashMap<String, Option<UserPath>>,
 }
 
 impl PrivateIndexes {
-    pub(crate) fn new(acl: &config::Acl) -> Self {
+    pub fn new(acl: &config::Acl) -> Self {
         let of = |namespace: &config::PublicNamespace| {
             Some((namespace.user()?.to_string(), namespace.private_index.clone()))
         };

@@ -12,7 +12,7 @@ use clap::{Args, ValueEnum};
 use model::{MailboxId, MailboxName};
 use serde_json::json;
 use store::body::Body;
-use store::dovecot::release::{MBOX_FILE, Mailbox, Message, Release, ReleaseError, ReleaseFormat, SCRIPTS};
+use store::dovecot::release::{MBOX_FILE, Mailbox, Message, Release, ReleaseFormat, SCRIPTS};
 use store::dovecot::{Guids, MaildirQuota};
 
 use crate::accounts::Account;
@@ -396,16 +396,5 @@ fn export_message<'a>(message: &'a MessageView, guid: &'a str, pop3_order: Optio
         wire_size: message.wire_size,
         pop3_uidl: message.uidl.as_deref(),
         base: &message.base,
-    }
-}
-
-impl From<ReleaseError> for AdminError {
-    fn from(why: ReleaseError) -> Self {
-        let exit = match &why {
-            ReleaseError::NotEmpty(_) | ReleaseError::Unfinished(_) => ErrorKind::CannotCreate,
-            ReleaseError::Name { .. } => ErrorKind::Data,
-            ReleaseError::Failed(_) => ErrorKind::Disk,
-        };
-        Self::new(exit, why.to_string())
     }
 }

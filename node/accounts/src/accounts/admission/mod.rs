@@ -4,7 +4,7 @@ mod grantees;
 mod peer_wait;
 mod quorum_wait;
 pub(super) mod rescans;
-pub(crate) mod restore_mark;
+pub mod restore_mark;
 pub mod rollback_check;
 mod spool_sync;
 pub mod suspended;
@@ -30,7 +30,7 @@ impl Account {
     }
 
     /// Like [`Self::request`], for mail that this site has already and must not lose.
-    pub(crate) fn request_even_on_standby(
+    pub fn request_even_on_standby(
         &self,
         mut request: Request,
     ) -> BoxFuture<'_, Result<AccountResponse, Refused>> {

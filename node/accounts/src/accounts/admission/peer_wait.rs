@@ -35,7 +35,7 @@ pub(super) fn initially_postponed(
 
 impl Account {
     /// Starts the wait, if the open account needs one and it is not running.
-    pub(crate) fn begin_peer_wait(self: &Arc<Self>) {
+    pub fn begin_peer_wait(self: &Arc<Self>) {
         let check = &self.rollback_check;
         if check.known.postponed() == Postponed::Nothing || check.awaits_peers.send_replace(true) {
             return;

@@ -30,7 +30,7 @@ impl Account {
     }
 
     /// Makes the snapshots show the mail of all folders, for a caller that reads them without a scan.
-    pub(crate) async fn finish_adoption(&self) -> Result<(), Refused> {
+    pub async fn finish_adoption(&self) -> Result<(), Refused> {
         let is_finished = || self.snapshot().is_some_and(|snapshot| snapshot.unadopted.is_empty());
         if is_finished() {
             return Ok(());

@@ -20,7 +20,7 @@ const ONLY_COPY: &str = "no peer site has this account";
 const PEERS_UNHEARD: &str = "a peer site may have this account";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RestoreMark {
+pub enum RestoreMark {
     Queued,
     /// The backup's state may be in the account, without all its bodies.
     Begun(PendingBodies),
@@ -32,7 +32,7 @@ impl AccountDirectory {
     }
 
     /// Marks accounts that this site does not have yet. Blocking.
-    pub(crate) fn queue_restores(&self, accounts: &[AccountKey]) -> nfs_compat::Result<()> {
+    pub fn queue_restores(&self, accounts: &[AccountKey]) -> nfs_compat::Result<()> {
         let directory = self.restore_marks();
         self.fs.create_dir_all(&directory)?;
         for account in accounts {
@@ -47,7 +47,7 @@ impl AccountDirectory {
 
 impl Account {
     /// Reads the mark only until it has been found absent once.
-    pub(crate) async fn check_not_restoring(&self) -> Result<(), AccountError> {
+    pub async fn check_not_restoring(&self) -> Result<(), AccountError> {
         if !self.shared.directory.has_backups {
             return Ok(());
         }
@@ -61,7 +61,7 @@ impl Account {
         Ok(())
     }
 
-    pub(crate) async fn restore_mark(&self) -> Result<Option<RestoreMark>, AccountError> {
+    pub async fn restore_mark(&self) -> Result<Option<RestoreMark>, AccountError> {
         self.on_mark(|directory, name| {
             let marks = directory.restore_marks();
             let path = marks.join(name);
@@ -80,7 +80,7 @@ impl Account {
         .await
     }
 
-    pub(crate) async fn set_restore_mark(&self, mark: RestoreMark) -> Result<(), AccountError> {
+    pub async fn set_restore_mark(&self, mark: RestoreMark) -> Result<(), AccountError> {
         let mut is_unmarked = self.is_unmarked.lock().await;
         *is_unmarked = false;
 
@@ -96,7 +96,7 @@ impl Account {
         .await
     }
 
-    pub(crate) async fn remove_restore_mark(&self) -> Result<(), AccountError> {
+    pub async fn remove_restore_mark(&self) -> Result<(), AccountError> {
         self.on_mark(|directory, name| match directory.fs.unlink(&directory.restore_marks().join(name)) {
             Ok(()) => directory.fs.sync_dir(&directory.restore_marks()),
             Err(error) if error.is_not_found() => Ok(()),
@@ -106,7 +106,7 @@ impl Account {
     }
 
     /// Keeps an account that is about to be created from reusing the operation numbers of its backup.
-    pub(crate) fn avoid_history(&self, saved: &VersionVector) {
+    pub fn avoid_history(&self, saved: &VersionVector) {
         if let Some(last) = saved.last_of(self.shared.site) {
             self.rollback_check.known.exceed_incarnation(last.rid().incarnation());
         }

@@ -37,7 +37,7 @@ pub struct AccountDirectory {
     pub owners: Arc<FileOwners>,
     /// Change it with [`Self::commit`].
     pub catalog: Catalog,
-    pub(crate) shares: ShareIndex,
+    pub shares: ShareIndex,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
     /// Whether `backup.to` is set. Otherwise no account waits for a restore.

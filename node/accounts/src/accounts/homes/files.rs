@@ -25,7 +25,7 @@ const STORE: [&str; 5] = ["cur", "new", "tmp", "mailboxes", "storage"];
 const STORE_PREFIXES: [&str; 5] = ["dovecot", "courier", "roost-mailbox", "maildirsize", "subscriptions"];
 
 /// Lists the names in a directory. A missing directory is treated as empty.
-pub(crate) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
+pub fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
     match fs.read_dir(directory) {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
         entries => Ok(entries?.into_iter().filter_map(|entry| entry.name.into_string().ok()).collect()),
@@ -42,7 +42,7 @@ pub(crate) fn roots(home: &Home) -> Vec<PathBuf> {
 }
 
 /// The account's files and directories in these roots, with the journal first. None lies inside another.
-pub(crate) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>> {
+pub fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let mut paths: Vec<PathBuf> = Vec::new();
     for root in roots {
         if paths.iter().any(|path| root.starts_with(path)) {

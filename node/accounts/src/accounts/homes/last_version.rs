@@ -59,7 +59,7 @@ impl Account {
     }
 
     /// All changes that the account has committed at this site, if they are known. Blocking.
-    pub(crate) fn last_version(&self) -> Result<Option<VersionVector>, AccountError> {
+    pub fn last_version(&self) -> Result<Option<VersionVector>, AccountError> {
         let Some(witness) = self.shared.witness.read(self.id)? else { return Ok(None) };
         let file = self.version_file();
         self.shared.fs.revalidate(&file)?;
@@ -76,7 +76,7 @@ impl AccountDirectory {
     }
 
     /// The account's version, if its note and its journal both end exactly at the witness. Blocking.
-    pub(crate) fn closed_version(&self, entry: &Entry, witness: &Witnessed) -> Option<ClosedVersion> {
+    pub fn closed_version(&self, entry: &Entry, witness: &Witnessed) -> Option<ClosedVersion> {
         let id = entry.record.id();
         let note = read(&*self.fs, &self.version_file(id)).filter(|note| note.lsn == witness.lsn)?;
 

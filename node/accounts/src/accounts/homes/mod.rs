@@ -10,14 +10,14 @@ mod last_version;
 mod linked_store;
 pub(super) mod location;
 pub mod notes;
-pub(crate) mod old_notes;
+pub mod old_notes;
 pub mod owners;
 mod placement;
 pub(super) mod presence;
-pub(crate) mod relocation;
-pub(crate) mod resolve;
+pub mod relocation;
+pub mod resolve;
 pub mod side_files;
-pub(crate) mod spelled_paths;
+pub mod spelled_paths;
 pub mod storage;
 
 use std::collections::BTreeMap;
@@ -128,7 +128,7 @@ impl Homes {
     }
 
     /// The default home for a name as a database spells it. As in Dovecot, a name without a domain has no such level.
-    pub(crate) fn spelled_home(&self, name: &str) -> Option<PathBuf> {
+    pub fn spelled_home(&self, name: &str) -> Option<PathBuf> {
         let key = UserName::parse(name, None).ok()?;
         Some(self.root.join(self.expand(name, &key).trim_start_matches('/')))
     }

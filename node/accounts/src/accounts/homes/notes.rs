@@ -9,7 +9,7 @@ use crate::accounts::homes::files;
 const NOTE_BYTES_MAX: u64 = 4096;
 
 /// Reads the lines of a small file, bypassing the NFS client cache. A missing file has no lines.
-pub(crate) fn read_note(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<Vec<String>> {
+pub fn read_note(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<Vec<String>> {
     fs.revalidate(path)?;
     match fs.read(path, NOTE_BYTES_MAX) {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
@@ -28,7 +28,7 @@ pub(crate) fn write_note(
 }
 
 /// Lists the files in a directory, except temporary ones. A missing directory is treated as empty.
-pub(crate) fn list_notes(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<Vec<PathBuf>> {
+pub fn list_notes(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<Vec<PathBuf>> {
     fs.revalidate(directory)?;
     let names =
         files::names(fs, directory)?.into_iter().filter(|name| !nfs_compat::publish::is_temporary(name));

@@ -253,7 +253,7 @@ fn merge(catalog: &Catalog, entries: Vec<Entry>) -> Result<()> {
 }
 
 /// The users that 0.2.0 has recorded, and those with a legal hold. Blocking.
-pub(crate) fn recorded_users(fs: &dyn Fs, root: &Path) -> Result<Vec<UserName>> {
+pub fn recorded_users(fs: &dyn Fs, root: &Path) -> Result<Vec<UserName>> {
     Ok([names_in(fs, &paths::recorded_users(root), 0)?, names_in(fs, &paths::holds(root), 0)?].concat())
 }
 

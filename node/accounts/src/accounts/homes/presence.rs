@@ -101,7 +101,7 @@ impl Account {
 
     /// Whether nothing is left of the account, where its user's entry or the catalog expects it. There may be a new,
     /// empty store. Blocking.
-    pub(crate) fn is_home_removed(&self) -> Result<bool> {
+    pub fn is_home_removed(&self) -> Result<bool> {
         let fs = &*self.fs;
         let directory = &self.shared.directory;
         self.revalidate_home()?;
@@ -129,7 +129,7 @@ impl Account {
     }
 
     /// Whether there is mail in an mbox file outside the home, which the name's next user would adopt. Blocking.
-    pub(crate) fn has_outside_mbox(&self) -> Result<bool> {
+    pub fn has_outside_mbox(&self) -> Result<bool> {
         let fs = &*self.fs;
         let Some(mbox) = self.storage_options()?.mbox else { return Ok(false) };
         for file in mbox.files(fs)?.iter().filter(|file| !file.path.starts_with(self.home())) {

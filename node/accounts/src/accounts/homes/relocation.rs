@@ -19,7 +19,7 @@ const STORE_DEPTH: u32 = 4;
 
 impl AccountDirectory {
     /// Where an account that is in `home` belongs, according to its new name's entry.
-    pub(crate) fn wanted_home(&self, named: &UserRecord, home: &Path) -> Result<PathBuf, AccountError> {
+    pub fn wanted_home(&self, named: &UserRecord, home: &Path) -> Result<PathBuf, AccountError> {
         // An operator has moved the default home to the new name.
         if named.home.is_none() && self.default_home(&named.user).as_deref() == Some(home) {
             return Ok(home.to_owned());
@@ -34,7 +34,7 @@ impl AccountDirectory {
         Ok(store.map_or_else(|| home.to_owned(), |store| store.root))
     }
 
-    pub(crate) fn move_home(&self, account: &Account, from: &Path, to: &Path) -> Result<(), AccountError> {
+    pub fn move_home(&self, account: &Account, from: &Path, to: &Path) -> Result<(), AccountError> {
         let fs = &*account.fs;
         account.granted_epoch()?;
         if self.journal_in(from)? != Some(account.id) {
@@ -59,7 +59,7 @@ impl AccountDirectory {
     }
 
     /// Records the entry's rename as carried out, if the account is in `home`.
-    pub(crate) fn confirm_home(&self, entry: &Entry, home: &Path) -> Result<(), AccountError> {
+    pub fn confirm_home(&self, entry: &Entry, home: &Path) -> Result<(), AccountError> {
         let current = self.catalog.read().entry(&entry.record.key);
         let Some(mut placement) = current.stored().cloned() else { return Ok(()) };
         if self.journal_in(home)? != Some(entry.record.id()) {
@@ -95,7 +95,7 @@ fn has_other_store(fs: &dyn Fs, directory: &Path, own: &Path, depth: u32) -> nfs
 }
 
 /// Whether a home is absent, or has only the empty directories that a panel creates.
-pub(crate) fn is_vacant(fs: &dyn Fs, home: &Path) -> nfs_compat::Result<bool> {
+pub fn is_vacant(fs: &dyn Fs, home: &Path) -> nfs_compat::Result<bool> {
     let entries = match fs.read_dir(home) {
         Err(error) if error.is_not_found() => return Ok(true),
         entries => entries?,

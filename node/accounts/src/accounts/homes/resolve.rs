@@ -19,7 +19,7 @@ use super::directory::AccountDirectory;
 use crate::time;
 
 /// The directory below `mail.root` for accounts that have no user and cannot have the default home.
-pub(crate) const KEPT_HOMES: &str = "kept";
+pub const KEPT_HOMES: &str = "kept";
 
 /// Where an entry says that the mail is.
 struct Place {

@@ -102,7 +102,7 @@ impl AccountDirectory {
 }
 
 /// A mail location with `name` for its variables, if that differs from the one for `user`.
-pub(crate) fn respelled(location: &str, user: &str, name: &str) -> Option<String> {
+pub fn respelled(location: &str, user: &str, name: &str) -> Option<String> {
     let template =
         Template::of_user(&location.replace("%h", "~").replace("%Lh", "~").replace("%{home}", "~"))?;
     let expand =

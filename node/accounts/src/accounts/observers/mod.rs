@@ -3,7 +3,7 @@
 pub(super) mod announce;
 pub(super) mod attention;
 mod heal_metrics;
-pub(crate) mod removals;
+pub mod removals;
 mod replication_events;
 pub mod text_index;
 pub mod virtuals;

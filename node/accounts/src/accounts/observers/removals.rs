@@ -8,11 +8,11 @@ use crate::accounts::Account;
 use crate::telemetry::activity::{self, Activity, ActivityKind};
 
 /// A request that has not been answered yet.
-pub(crate) struct PendingRemoval(Box<Activity>);
+pub struct PendingRemoval(Box<Activity>);
 
 impl PendingRemoval {
     /// `None` for other requests.
-    pub(crate) fn of(account: &Account, request: &Request) -> Option<Self> {
+    pub fn of(account: &Account, request: &Request) -> Option<Self> {
         let Request::Change(change) = request else { return None };
         let name_of = |id: MailboxId| Some(account.snapshot()?.by_id(id)?.0.to_string());
         let (kind, mailbox, to) = match change {
@@ -41,14 +41,14 @@ impl PendingRemoval {
     }
 
     #[must_use]
-    pub(crate) fn by(mut self, service: &str, remote: Option<String>, guest: Option<String>) -> Self {
+    pub fn by(mut self, service: &str, remote: Option<String>, guest: Option<String>) -> Self {
         self.0.service = Some(service.to_owned());
         self.0.remote = remote;
         self.0.by = guest;
         self
     }
 
-    pub(crate) fn record(mut self, response: &Result<AccountResponse, Refused>) {
+    pub fn record(mut self, response: &Result<AccountResponse, Refused>) {
         let Ok(AccountResponse { reply, .. }) = response else { return };
         if let Reply::Expunged { uids } = reply {
             self.0.messages = Some(uids.len() as u64);

@@ -90,7 +90,7 @@ impl Quotas {
     }
 
     /// Returns a user's quota and the errors in their rules.
-    pub(crate) fn resolve(
+    pub fn resolve(
         &self,
         fields: &BTreeMap<String, String>,
         legacy: Option<MaildirQuota>,

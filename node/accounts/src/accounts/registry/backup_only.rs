@@ -21,7 +21,7 @@ pub(in crate::accounts) enum BackupOnly {
 }
 
 /// Keeps an account open during its backup.
-pub(crate) struct BackupUse {
+pub struct BackupUse {
     account: Arc<Account>,
 }
 
@@ -39,7 +39,7 @@ pub(in crate::accounts) fn is_capture(request: &Request) -> bool {
 }
 
 impl Account {
-    pub(crate) fn use_for_backup(self: &Arc<Self>) -> BackupUse {
+    pub fn use_for_backup(self: &Arc<Self>) -> BackupUse {
         self.backups.fetch_add(1, Ordering::AcqRel);
         BackupUse { account: Arc::clone(self) }
     }

@@ -22,9 +22,9 @@ const ELSEWHERE: &str = ".elsewhere";
 pub(super) const OWNER: &str = "owner";
 
 /// What is kept of one account.
-pub(crate) struct Remains {
-    pub(crate) directory: PathBuf,
-    pub(crate) expires: bool,
+pub struct Remains {
+    pub directory: PathBuf,
+    pub expires: bool,
 }
 
 /// Records that `place` belongs to the remains in `directory`.
@@ -35,7 +35,7 @@ pub(super) fn note_elsewhere(fs: &dyn Fs, directory: &Path, place: &Path) -> Res
 }
 
 impl Remains {
-    pub(crate) fn list(fs: &dyn Fs, root: &Path) -> Result<Vec<Self>> {
+    pub fn list(fs: &dyn Fs, root: &Path) -> Result<Vec<Self>> {
         let aside = store::paths::aside(root);
         fs.revalidate(&aside)?;
         let mut names = names(fs, &aside)?;
@@ -48,7 +48,7 @@ impl Remains {
     }
 
     /// Removes remains that expire, if they were set aside before that time.
-    pub(crate) fn expire(&self, site_fs: &Arc<dyn Fs>, before: SystemTime) -> Result<()> {
+    pub fn expire(&self, site_fs: &Arc<dyn Fs>, before: SystemTime) -> Result<()> {
         let fs = &**site_fs;
         if !self.expires || fs.fresh_dir_metadata(&self.directory)?.modified >= before {
             return Ok(());

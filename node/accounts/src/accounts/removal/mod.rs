@@ -8,9 +8,9 @@
 //! - No file of the current generation or of another account is touched.
 //! - Files that cannot be read are destroyed only at the site where an operator asked for that.
 
-pub(crate) mod aside;
+pub mod aside;
 mod plan;
-pub(crate) mod queue;
+pub mod queue;
 mod rescue;
 
 use std::path::PathBuf;
@@ -32,14 +32,14 @@ use plan::{Disposal, RemovalPlan};
 use rescue::{Provenance, Rescue};
 
 /// A deletion that is yet to be recorded.
-pub(crate) struct DeletionOrder {
-    pub(crate) of: Generation,
-    pub(crate) cause: DeletionCause,
+pub struct DeletionOrder {
+    pub of: Generation,
+    pub cause: DeletionCause,
 }
 
 /// Whether this site had anything of a deleted account.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Removed {
+pub enum Removed {
     Something,
     /// Not all of it could be read, so its files are kept.
     SetAside,
@@ -71,11 +71,7 @@ struct Removal<'a> {
 
 impl Account {
     /// Records `order`, and carries out all pending deletions. The account must be retired. Blocking.
-    pub(crate) fn remove(
-        &self,
-        spool: &Spool,
-        order: Option<DeletionOrder>,
-    ) -> Result<Removed, AccountError> {
+    pub fn remove(&self, spool: &Spool, order: Option<DeletionOrder>) -> Result<Removed, AccountError> {
         let directory = &self.shared.directory;
         let epoch = self.granted_epoch()?;
         directory.refresh()?;

@@ -25,30 +25,30 @@ const DONE: &str = "done";
 const MERGES_MAX: usize = 16;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct TransferTarget {
-    pub(crate) into: Option<AccountRef>,
+pub struct TransferTarget {
+    pub into: Option<AccountRef>,
     /// Gets the mail if `into` is absent or deleted.
-    pub(crate) otherwise: UserName,
-    pub(crate) hold: Option<Vec<u8>>,
+    pub otherwise: UserName,
+    pub hold: Option<Vec<u8>>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct QueuedMessage {
+pub struct QueuedMessage {
     /// The id in the target account. It is the same in each attempt and at each site.
-    pub(crate) entry: EntryId,
-    pub(crate) mailbox: MailboxName,
-    pub(crate) flags: Vec<Flag>,
-    pub(crate) internal_date: i64,
-    pub(crate) save_date: i64,
-    pub(crate) size: u64,
-    pub(crate) wire_size: u64,
-    pub(crate) content: ContentId,
-    pub(crate) created_at: SiteId,
+    pub entry: EntryId,
+    pub mailbox: MailboxName,
+    pub flags: Vec<Flag>,
+    pub internal_date: i64,
+    pub save_date: i64,
+    pub size: u64,
+    pub wire_size: u64,
+    pub content: ContentId,
+    pub created_at: SiteId,
 }
 
 impl TransferTarget {
     /// The account that gets the mail now.
-    pub(crate) fn resolve(&self, table: &Table) -> AccountRef {
+    pub fn resolve(&self, table: &Table) -> AccountRef {
         let mut next = self.into.clone();
         for _ in 0..MERGES_MAX {
             let Some(into) = next else { break };
@@ -74,8 +74,8 @@ pub(super) fn merged_into(record: &AccountRecord, generation: Generation) -> Opt
 
 /// All methods block.
 #[derive(Clone)]
-pub(crate) struct Transfer {
-    pub(crate) directory: PathBuf,
+pub struct Transfer {
+    pub directory: PathBuf,
 }
 
 impl Transfer {
@@ -86,17 +86,17 @@ impl Transfer {
         Ok(Self { directory })
     }
 
-    pub(crate) fn is_from(&self, account: AccountId) -> bool {
+    pub fn is_from(&self, account: AccountId) -> bool {
         self.directory.to_string_lossy().ends_with(&account.to_string())
     }
 
-    pub(crate) fn age(&self) -> Duration {
+    pub fn age(&self) -> Duration {
         let name = self.directory.file_name().unwrap_or_default().to_string_lossy();
         let began_us = name.split('-').next().and_then(|time| time.parse().ok()).unwrap_or(0);
         Duration::from_micros(time::unix_us().saturating_sub(began_us))
     }
 
-    pub(crate) fn body_path(&self, message: &QueuedMessage) -> PathBuf {
+    pub fn body_path(&self, message: &QueuedMessage) -> PathBuf {
         self.directory.join(message.entry.to_string())
     }
 
@@ -120,7 +120,7 @@ impl Transfer {
     }
 
     /// The waiting transfers, oldest first.
-    pub(crate) fn list(fs: &dyn Fs, root: &Path) -> Result<Vec<Self>> {
+    pub fn list(fs: &dyn Fs, root: &Path) -> Result<Vec<Self>> {
         let queue = store::paths::transfers(root);
         fs.revalidate(&queue)?;
         let mut names = names(fs, &queue)?;
@@ -140,14 +140,14 @@ impl Transfer {
     }
 
     /// Returns `None` if the transfer has been finished.
-    pub(crate) fn target(&self, fs: &dyn Fs) -> Result<Option<TransferTarget>> {
+    pub fn target(&self, fs: &dyn Fs) -> Result<Option<TransferTarget>> {
         match self.read(fs, TARGET) {
             Err(error) if error.is_not_found() => Ok(None),
             target => target.map(Some),
         }
     }
 
-    pub(crate) fn messages(&self, fs: &dyn Fs) -> Result<Vec<QueuedMessage>> {
+    pub fn messages(&self, fs: &dyn Fs) -> Result<Vec<QueuedMessage>> {
         self.read(fs, MESSAGES)
     }
 
@@ -158,7 +158,7 @@ impl Transfer {
     }
 
     /// Removes a transfer whose messages are all committed.
-    pub(crate) fn finish(&self, fs: &dyn Fs) -> Result<()> {
+    pub fn finish(&self, fs: &dyn Fs) -> Result<()> {
         let done = self.directory.with_extension(DONE);
         fs.rename(&self.directory, &done)?;
         fs.sync_dir(done.parent().unwrap_or(&done))?;

@@ -11,16 +11,16 @@ use crate::admin::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::services::backup::BackupError;
 
 #[derive(Serialize)]
-pub(crate) struct CheckBackups;
+pub struct CheckBackups;
 
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct Verified {
-    pub(crate) accounts: u64,
-    pub(crate) backups: u64,
-    pub(crate) files: u64,
-    pub(crate) bytes: u64,
+pub struct Verified {
+    pub accounts: u64,
+    pub backups: u64,
+    pub files: u64,
+    pub bytes: u64,
     /// Unreadable files that no backup needs any more.
-    pub(crate) replaced_files: u64,
+    pub replaced_files: u64,
 }
 
 impl Verified {

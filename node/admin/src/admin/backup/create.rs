@@ -30,15 +30,15 @@ use crate::time;
 const FAILED_ACCOUNTS_MAX: usize = 20;
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Created {
+pub struct Created {
     /// The accounts that got a new, complete backup.
-    pub(crate) saved: u64,
+    pub saved: u64,
     /// The accounts whose last backup is still current.
-    pub(crate) unchanged: u64,
+    pub unchanged: u64,
     /// The accounts that had to be read.
-    pub(crate) opened: u64,
-    pub(crate) written_bodies: u64,
-    pub(crate) written_bytes: u64,
+    pub opened: u64,
+    pub written_bodies: u64,
+    pub written_bytes: u64,
 }
 
 impl Created {
@@ -65,8 +65,8 @@ impl AddAssign for Created {
 }
 
 #[derive(Serialize)]
-pub(crate) struct BackUpAccount {
-    pub(crate) force: bool,
+pub struct BackUpAccount {
+    pub force: bool,
 }
 
 #[async_trait]
@@ -111,8 +111,8 @@ impl AccountOperation for BackUpAccount {
 }
 
 #[derive(Serialize)]
-pub(crate) struct BackUpSite {
-    pub(crate) force: bool,
+pub struct BackUpSite {
+    pub force: bool,
 }
 
 #[async_trait]

@@ -15,41 +15,41 @@ use crate::services::backup::BackupError;
 
 /// Lists each account's newest backup, or all backups of the accounts that have had a name.
 #[derive(Default, Serialize)]
-pub(crate) struct ListBackups {
-    pub(crate) user: Option<String>,
+pub struct ListBackups {
+    pub user: Option<String>,
     /// Only the backups whose [`ListedBackup::cursor`] is greater.
     #[serde(skip)]
-    pub(crate) after: Option<String>,
+    pub after: Option<String>,
     /// Stops once it has this many.
     #[serde(skip)]
-    pub(crate) limit: Option<usize>,
+    pub limit: Option<usize>,
 }
 
 #[derive(Default, Serialize)]
-pub(crate) struct BackupList {
-    pub(crate) backups: Vec<ListedBackup>,
+pub struct BackupList {
+    pub backups: Vec<ListedBackup>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct ListedBackup {
+pub struct ListedBackup {
     /// The account's last name.
-    pub(crate) user: String,
+    pub user: String,
     /// Its name at the time of the backup.
-    pub(crate) saved_as: String,
-    pub(crate) account: String,
+    pub saved_as: String,
+    pub account: String,
     /// Tells apart the accounts that have had this id.
-    pub(crate) generation: u64,
-    pub(crate) time: String,
-    pub(crate) mailboxes: u64,
-    pub(crate) messages: u64,
-    pub(crate) bytes: u64,
+    pub generation: u64,
+    pub time: String,
+    pub mailboxes: u64,
+    pub messages: u64,
+    pub bytes: u64,
     /// The bodies that the site could not supply.
-    pub(crate) unsaved: u64,
-    pub(crate) held: bool,
+    pub unsaved: u64,
+    pub held: bool,
     /// When the account was deleted.
-    pub(crate) deleted: Option<String>,
+    pub deleted: Option<String>,
     #[serde(skip)]
-    pub(crate) cursor: String,
+    pub cursor: String,
 }
 
 #[async_trait]

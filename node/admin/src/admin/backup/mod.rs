@@ -2,14 +2,14 @@
 //!
 //! An operation on many accounts continues after a failure, and its reply names what has failed.
 
-pub(crate) mod check;
-pub(crate) mod create;
+pub mod check;
+pub mod create;
 mod known_marks;
-pub(crate) mod list;
-pub(crate) mod prune;
-pub(crate) mod run;
-pub(crate) mod schedule;
-pub(crate) mod shares;
+pub mod list;
+pub mod prune;
+pub mod run;
+pub mod schedule;
+pub mod shares;
 
 use std::fmt;
 
@@ -25,20 +25,20 @@ use crate::services::backup::BackupError;
 const ACCOUNTS_AT_ONCE: usize = 4;
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Report<Done> {
+pub struct Report<Done> {
     #[serde(flatten)]
-    pub(crate) done: Done,
-    pub(crate) failures: Vec<Failure>,
+    pub done: Done,
+    pub failures: Vec<Failure>,
 }
 
 impl<Done> Report<Done> {
-    pub(crate) fn into_result(self) -> Result<Done, AdminError> {
+    pub fn into_result(self) -> Result<Done, AdminError> {
         summary(&self.failures).map_or(Ok(self.done), Err)
     }
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Failure {
+pub struct Failure {
     /// The account's id. Null if more than one account is affected.
     account: Option<String>,
     user: Option<String>,
@@ -77,7 +77,7 @@ impl fmt::Display for Failure {
 }
 
 /// One error that stands for all. Damage comes first.
-pub(crate) fn summary(failures: &[Failure]) -> Option<AdminError> {
+pub fn summary(failures: &[Failure]) -> Option<AdminError> {
     let first = failures.iter().find(|failure| failure.kind() == ErrorKind::Data).or(failures.first())?;
     let more = if failures.len() > 1 { format!(" (and {} more)", failures.len() - 1) } else { String::new() };
     Some(AdminError::new(first.kind(), format!("{first}{more}")))

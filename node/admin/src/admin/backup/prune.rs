@@ -15,14 +15,14 @@ use crate::admin::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::time;
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Removed {
-    pub(crate) removed_backups: u64,
-    pub(crate) kept_backups: u64,
+pub struct Removed {
+    pub removed_backups: u64,
+    pub kept_backups: u64,
     /// The accounts whose backups all stay because of a legal hold.
-    pub(crate) held_accounts: u64,
-    pub(crate) removed_bytes: u64,
+    pub held_accounts: u64,
+    pub removed_bytes: u64,
     /// The size of the packs that were rewritten. A later prune removes them.
-    pub(crate) replaced_bytes: u64,
+    pub replaced_bytes: u64,
 }
 
 impl From<&Pruned> for Removed {
@@ -48,7 +48,7 @@ impl AddAssign for Removed {
 }
 
 #[derive(Serialize)]
-pub(crate) struct PruneBackups;
+pub struct PruneBackups;
 
 #[async_trait]
 impl SiteOperation for PruneBackups {
@@ -90,8 +90,8 @@ async fn prune_on_all_nodes(
 }
 
 #[derive(Serialize)]
-pub(crate) struct PruneShare {
-    pub(crate) buckets: Buckets,
+pub struct PruneShare {
+    pub buckets: Buckets,
 }
 
 #[async_trait]

@@ -23,13 +23,13 @@ use crate::time;
 const MARKS_PER_JOB: usize = 128;
 
 #[derive(Serialize)]
-pub(crate) struct BackUpShare {
-    pub(crate) buckets: Buckets,
-    pub(crate) force: bool,
+pub struct BackUpShare {
+    pub buckets: Buckets,
+    pub force: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct NodeRuns {
+pub struct NodeRuns {
     pub(super) created: Created,
     /// The time of each node's run file.
     pub(super) written_us: BTreeMap<String, u64>,

@@ -24,7 +24,7 @@ const RETRY_S: i64 = 10;
 /// A prune reads the files of every account, and backups expire by the day.
 const PRUNE_EVERY_S: u64 = 23 * 3600;
 
-pub(crate) async fn run(running: Arc<NodeContext>, mut stopping: watch::Receiver<bool>) {
+pub async fn run(running: Arc<NodeContext>, mut stopping: watch::Receiver<bool>) {
     let Some(every) = running.config.backup.every else { return };
     let follow = async {
         loop {

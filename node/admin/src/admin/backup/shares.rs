@@ -23,7 +23,7 @@ const PAUSES_MS: [u64; 7] = [0, 250, 1000, 2000, 4000, 4000, 4000];
 
 /// As an argument, it is a bitmap in hexadecimal.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Buckets(BTreeSet<u16>);
+pub struct Buckets(BTreeSet<u16>);
 
 impl Buckets {
     pub(super) fn contains(&self, account: AccountId) -> bool {
@@ -57,7 +57,7 @@ impl FromStr for Buckets {
 
 /// One node's reply.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Share<Done> {
+pub struct Share<Done> {
     pub(super) report: Report<Done>,
     /// The accounts that may succeed in a moment, perhaps on another node.
     pub(super) postponed: Vec<Failure>,

@@ -38,7 +38,7 @@ impl From<RosterRefusal> for AdminError {
 }
 
 /// Waits for `work` for as long as the site has a majority.
-pub(crate) async fn with_majority<T>(
+pub async fn with_majority<T>(
     locking: &Locking,
     work: impl Future<Output = Result<T, AdminError>>,
 ) -> Result<T, AdminError> {
@@ -109,18 +109,18 @@ fn member(locking: &Locking, node: u8) -> Result<NodeStatus, AdminError> {
 }
 
 #[derive(Serialize)]
-pub(crate) struct AddNode {
-    pub(crate) node: u8,
+pub struct AddNode {
+    pub node: u8,
     /// By default, the address in `[[cluster.member]]`.
-    pub(crate) address: Option<String>,
+    pub address: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct NodeAdded {
-    pub(crate) node: u8,
-    pub(crate) address: String,
-    pub(crate) voters: usize,
-    pub(crate) ms: u64,
+pub struct NodeAdded {
+    pub node: u8,
+    pub address: String,
+    pub voters: usize,
+    pub ms: u64,
 }
 
 #[async_trait]
@@ -205,18 +205,18 @@ async fn log_progress(context: &AdminContext, node: u8) -> Option<(u64, u64)> {
 }
 
 #[derive(Serialize)]
-pub(crate) struct RemoveNode {
-    pub(crate) node: u8,
+pub struct RemoveNode {
+    pub node: u8,
     /// Skips draining.
-    pub(crate) force: bool,
+    pub force: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct NodeRemoved {
-    pub(crate) node: u8,
-    pub(crate) drained: bool,
+pub struct NodeRemoved {
+    pub node: u8,
+    pub drained: bool,
     /// The buckets that the node still owned.
-    pub(crate) left: u32,
+    pub left: u32,
 }
 
 #[async_trait]
@@ -288,27 +288,27 @@ fn check_drainable(locking: &Locking, node: u8) -> Result<(), AdminError> {
 }
 
 #[derive(Serialize)]
-pub(crate) struct DrainNode {
-    pub(crate) node: u8,
-    pub(crate) no_wait: bool,
+pub struct DrainNode {
+    pub node: u8,
+    pub no_wait: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct NodeDraining {
-    pub(crate) node: u8,
-    pub(crate) draining: bool,
+pub struct NodeDraining {
+    pub node: u8,
+    pub draining: bool,
     /// The buckets that the node still owns.
-    pub(crate) buckets: u32,
+    pub buckets: u32,
     /// False if stopping the node would leave the site without a majority.
-    pub(crate) spare_vote: bool,
+    pub spare_vote: bool,
     #[serde(flatten)]
-    pub(crate) finished: Option<FinishedDrain>,
+    pub finished: Option<FinishedDrain>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct FinishedDrain {
-    pub(crate) moved: u32,
-    pub(crate) ms: u64,
+pub struct FinishedDrain {
+    pub moved: u32,
+    pub ms: u64,
 }
 
 #[async_trait]
@@ -382,14 +382,14 @@ async fn wait_until_empty(context: &AdminContext, node: u8) -> Result<(), AdminE
 }
 
 #[derive(Serialize)]
-pub(crate) struct UndrainNode {
-    pub(crate) node: u8,
+pub struct UndrainNode {
+    pub node: u8,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct NodeUndrained {
-    pub(crate) node: u8,
-    pub(crate) draining: bool,
+pub struct NodeUndrained {
+    pub node: u8,
+    pub draining: bool,
 }
 
 #[async_trait]
@@ -407,14 +407,14 @@ impl SiteOperation for UndrainNode {
 }
 
 #[derive(Serialize)]
-pub(crate) struct MakeLeader {
-    pub(crate) node: u8,
+pub struct MakeLeader {
+    pub node: u8,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct NewLeader {
-    pub(crate) leader: u8,
-    pub(crate) ms: u64,
+pub struct NewLeader {
+    pub leader: u8,
+    pub ms: u64,
 }
 
 #[async_trait]
@@ -451,14 +451,14 @@ impl SiteOperation for MakeLeader {
 }
 
 #[derive(Serialize)]
-pub(crate) struct DeclareNodeDead {
-    pub(crate) node: u8,
+pub struct DeclareNodeDead {
+    pub node: u8,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct DeadNode {
-    pub(crate) node: u8,
-    pub(crate) buckets: u32,
+pub struct DeadNode {
+    pub node: u8,
+    pub buckets: u32,
 }
 
 #[async_trait]

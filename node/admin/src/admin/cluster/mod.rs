@@ -1,4 +1,4 @@
 //! The nodes of this site.
 
-pub(crate) mod members;
-pub(crate) mod status;
+pub mod members;
+pub mod status;

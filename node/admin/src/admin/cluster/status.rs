@@ -10,89 +10,89 @@ use crate::context::NodeContext;
 
 /// Each node's share is its [`OwnStatus`].
 #[derive(Serialize)]
-pub(crate) struct GetClusterStatus;
+pub struct GetClusterStatus;
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct ClusterStatus {
+pub struct ClusterStatus {
     #[serde(flatten)]
-    pub(crate) own: OwnStatus,
-    pub(crate) nodes: Vec<MemberStatus>,
+    pub own: OwnStatus,
+    pub nodes: Vec<MemberStatus>,
 }
 
 /// What a node reports about itself.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct OwnStatus {
-    pub(crate) site: String,
-    pub(crate) node: String,
-    pub(crate) id: u8,
-    pub(crate) version: String,
+pub struct OwnStatus {
+    pub site: String,
+    pub node: String,
+    pub id: u8,
+    pub version: String,
     #[serde(default)]
-    pub(crate) wire: WireVersions,
-    pub(crate) ready: bool,
+    pub wire: WireVersions,
+    pub ready: bool,
     /// Why the node is not ready.
-    pub(crate) why: Option<String>,
-    pub(crate) leader: Option<u64>,
+    pub why: Option<String>,
+    pub leader: Option<u64>,
     /// The leaders of the groups that keep accounts.
     #[serde(default)]
-    pub(crate) groups: Vec<Option<u64>>,
-    pub(crate) term: u64,
-    pub(crate) last_log: Option<u64>,
-    pub(crate) applied: Option<u64>,
-    pub(crate) snapshot: Option<u64>,
-    pub(crate) purged: Option<u64>,
-    pub(crate) log_bytes: usize,
-    pub(crate) failure: Option<String>,
+    pub groups: Vec<Option<u64>>,
+    pub term: u64,
+    pub last_log: Option<u64>,
+    pub applied: Option<u64>,
+    pub snapshot: Option<u64>,
+    pub purged: Option<u64>,
+    pub log_bytes: usize,
+    pub failure: Option<String>,
     /// Only the leader has followers.
-    pub(crate) followers: Vec<FollowerStatus>,
-    pub(crate) incarnation: u32,
-    pub(crate) session: u64,
-    pub(crate) session_live: bool,
-    pub(crate) lease_ms: u64,
-    pub(crate) buckets: usize,
-    pub(crate) witnesses: usize,
-    pub(crate) sessions: usize,
-    pub(crate) accounts: usize,
+    pub followers: Vec<FollowerStatus>,
+    pub incarnation: u32,
+    pub session: u64,
+    pub session_live: bool,
+    pub lease_ms: u64,
+    pub buckets: usize,
+    pub witnesses: usize,
+    pub sessions: usize,
+    pub accounts: usize,
 }
 
 /// Versions of the protocols between nodes.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct WireVersions {
-    pub(crate) admin: u32,
-    pub(crate) coordination: u32,
-    pub(crate) peer: String,
-    pub(crate) relay: u32,
+pub struct WireVersions {
+    pub admin: u32,
+    pub coordination: u32,
+    pub peer: String,
+    pub relay: u32,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct FollowerStatus {
-    pub(crate) id: u8,
-    pub(crate) matched: Option<u64>,
-    pub(crate) heard_ms: Option<u64>,
+pub struct FollowerStatus {
+    pub id: u8,
+    pub matched: Option<u64>,
+    pub heard_ms: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct MemberStatus {
-    pub(crate) id: u8,
-    pub(crate) address: String,
-    pub(crate) role: &'static str,
+pub struct MemberStatus {
+    pub id: u8,
+    pub address: String,
+    pub role: &'static str,
     /// An arbiter only votes, and reports nothing about itself.
-    pub(crate) arbiter: bool,
-    pub(crate) session_live: bool,
-    pub(crate) session: Option<u64>,
-    pub(crate) buckets: u32,
-    pub(crate) weight: u16,
-    pub(crate) draining: bool,
+    pub arbiter: bool,
+    pub session_live: bool,
+    pub session: Option<u64>,
+    pub buckets: u32,
+    pub weight: u16,
+    pub draining: bool,
     /// Why the node did not answer. What only the node itself knows is null then.
-    pub(crate) unreachable: Option<String>,
-    pub(crate) name: Option<String>,
-    pub(crate) version: Option<String>,
-    pub(crate) wire: Option<WireVersions>,
-    pub(crate) ready: Option<bool>,
-    pub(crate) why: Option<String>,
-    pub(crate) applied: Option<u64>,
-    pub(crate) lease_ms: Option<u64>,
-    pub(crate) sessions: Option<usize>,
-    pub(crate) accounts: Option<usize>,
+    pub unreachable: Option<String>,
+    pub name: Option<String>,
+    pub version: Option<String>,
+    pub wire: Option<WireVersions>,
+    pub ready: Option<bool>,
+    pub why: Option<String>,
+    pub applied: Option<u64>,
+    pub lease_ms: Option<u64>,
+    pub sessions: Option<usize>,
+    pub accounts: Option<usize>,
 }
 
 #[async_trait]
@@ -122,7 +122,7 @@ impl SiteOperation for GetClusterStatus {
 }
 
 impl OwnStatus {
-    pub(crate) fn of(running: &NodeContext) -> Self {
+    pub fn of(running: &NodeContext) -> Self {
         let status = running.locking.status();
         let ready = running.ready();
         let group = status.group;
@@ -207,7 +207,7 @@ fn role(role: Role) -> &'static str {
 }
 
 /// Finds a node by its `node.id` or its name.
-pub(crate) async fn find_node(context: &AdminContext, name: &str) -> Result<u8, AdminError> {
+pub async fn find_node(context: &AdminContext, name: &str) -> Result<u8, AdminError> {
     let running = &context.running;
     let id = if let Ok(id) = name.parse() {
         Some(id)

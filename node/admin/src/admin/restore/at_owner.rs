@@ -25,13 +25,13 @@ use crate::time;
 
 /// Here, the option `deleted` says that the backup is a former user's.
 #[derive(Serialize)]
-pub(crate) struct RestoreAccount {
+pub struct RestoreAccount {
     #[serde(flatten)]
-    pub(crate) options: RestoreOptions,
+    pub options: RestoreOptions,
     /// Whose backup to read, as `ID-GENERATION`.
-    pub(crate) backup: Option<String>,
+    pub backup: Option<String>,
     /// The generation that is to get the mail.
-    pub(crate) generation: Option<Generation>,
+    pub generation: Option<Generation>,
 }
 
 /// The restore of one open account.

@@ -8,13 +8,13 @@
 //! - An account that this site lacks is marked before the catalog lists it, and serves nobody until it is complete.
 
 mod additions;
-pub(crate) mod at_owner;
+pub mod at_owner;
 mod home_copy;
 mod missing;
 mod refill;
-pub(crate) mod report;
-pub(crate) mod selection;
-pub(crate) mod source;
+pub mod report;
+pub mod selection;
+pub mod source;
 mod whole;
 
 use std::collections::BTreeMap;
@@ -39,21 +39,21 @@ use source::Source;
 const ACCOUNTS_PER_NODE: usize = 3;
 
 #[derive(Clone, Default, Serialize)]
-pub(crate) struct RestoreOptions {
-    pub(crate) at: Option<Moment>,
+pub struct RestoreOptions {
+    pub at: Option<Moment>,
     /// Patterns for the names in the backup.
-    pub(crate) mailbox: Vec<String>,
-    pub(crate) into: Option<String>,
+    pub mailbox: Vec<String>,
+    pub into: Option<String>,
     /// The path of a copy of a home, which is read instead of the backups.
-    pub(crate) from: Option<String>,
-    pub(crate) deleted: bool,
+    pub from: Option<String>,
+    pub deleted: bool,
     /// Takes missing homes for lost even if they are many.
-    pub(crate) accept_loss: bool,
-    pub(crate) dry_run: bool,
+    pub accept_loss: bool,
+    pub dry_run: bool,
 }
 
 impl RestoreOptions {
-    pub(crate) fn at_us(&self) -> Option<u64> {
+    pub fn at_us(&self) -> Option<u64> {
         self.at.map(|at| at.end_ms() * 1000 + 999)
     }
 
@@ -77,11 +77,11 @@ impl RestoreOptions {
 }
 
 #[derive(Serialize)]
-pub(crate) struct Restore {
+pub struct Restore {
     /// `None` stands for all accounts.
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     #[serde(flatten)]
-    pub(crate) options: RestoreOptions,
+    pub options: RestoreOptions,
 }
 
 #[async_trait]

@@ -9,44 +9,44 @@ use crate::admin::{AdminError, ErrorKind};
 use crate::time::format::rfc3339;
 
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct RestoreReport {
-    pub(crate) dry_run: bool,
-    pub(crate) accounts: Vec<AccountRestored>,
+pub struct RestoreReport {
+    pub dry_run: bool,
+    pub accounts: Vec<AccountRestored>,
     /// The accounts that have failed, and damage to the catalog.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     /// What else the operator should know, such as accounts that had nothing to restore.
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
     /// How the first account has failed.
     #[serde(skip)]
     pub(super) failure: Option<ErrorKind>,
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct AccountRestored {
-    pub(crate) user: String,
+pub struct AccountRestored {
+    pub user: String,
     /// The time of the backup, in UNIX microseconds. Null for a copy of a home.
-    pub(crate) backup_us: Option<u64>,
+    pub backup_us: Option<u64>,
     /// True if the account has returned with its UIDs and settings.
-    pub(crate) whole: bool,
+    pub whole: bool,
     /// The messages that have returned.
-    pub(crate) messages: u64,
+    pub messages: u64,
     /// The mailboxes that have returned.
-    pub(crate) mailboxes: u64,
+    pub mailboxes: u64,
     /// The messages that were added under new UIDs, by mailbox.
-    pub(crate) added: BTreeMap<String, u64>,
+    pub added: BTreeMap<String, u64>,
     /// The messages whose lost or damaged bodies were replaced.
-    pub(crate) refilled: u64,
+    pub refilled: u64,
     /// The messages that are in other mailboxes now, and stay there.
-    pub(crate) elsewhere: u64,
+    pub elsewhere: u64,
     /// The Sieve scripts that were added.
-    pub(crate) scripts: Vec<String>,
+    pub scripts: Vec<String>,
     /// What could not be restored.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
 }
 
 impl RestoreReport {
     /// Fails with all problems, one on each line, unless everything was restored.
-    pub(crate) fn check(&self) -> Result<(), AdminError> {
+    pub fn check(&self) -> Result<(), AdminError> {
         let mut problems = self.problems.clone();
         for account in &self.accounts {
             problems.extend(account.problems.iter().map(|problem| format!("{}: {problem}", account.user)));
@@ -73,6 +73,6 @@ impl AccountRestored {
     }
 }
 
-pub(crate) fn time_text(time_us: u64) -> String {
+pub fn time_text(time_us: u64) -> String {
     rfc3339((time_us / 1_000_000).cast_signed())
 }

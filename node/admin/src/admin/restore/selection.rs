@@ -23,10 +23,10 @@ pub(crate) enum Relation {
     FormerUser,
 }
 
-pub(crate) struct Selection {
+pub struct Selection {
     /// The account that gets the mail.
-    pub(crate) entry: Entry,
-    pub(crate) backup: AccountKey,
+    pub entry: Entry,
+    pub backup: AccountKey,
     pub(super) relation: Relation,
     /// True if this site has no files of that account.
     pub(super) is_absent: bool,
@@ -41,7 +41,7 @@ pub(super) struct Plan {
     pub(super) notes: Vec<String>,
 }
 
-pub(crate) struct Selector {
+pub struct Selector {
     repository: Repository,
     options: RestoreOptions,
     /// This site's catalog together with the backup's.
@@ -50,12 +50,12 @@ pub(crate) struct Selector {
     stored: BTreeSet<AccountKey>,
     /// The accounts that have files in the backup.
     saved: BTreeSet<AccountKey>,
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     notes: Vec<String>,
 }
 
 impl Selector {
-    pub(crate) fn read(
+    pub fn read(
         repository: Repository,
         local: Vec<Entry>,
         options: &RestoreOptions,
@@ -86,7 +86,7 @@ impl Selector {
     }
 
     /// Where a name or an account's id leads. `found` is its user, who was looked up without the backup's catalog.
-    pub(crate) fn entry_of(&self, name: &UserName, found: Option<&UserRecord>) -> Result<Entry, AdminError> {
+    pub fn entry_of(&self, name: &UserName, found: Option<&UserRecord>) -> Result<Entry, AdminError> {
         if let Some(entry) = AccountId::parse_hex(name.local()).and_then(|id| self.table.get(id)) {
             return Ok(entry);
         }
@@ -129,7 +129,7 @@ impl Selector {
         Ok(plan)
     }
 
-    pub(crate) fn select(&self, entry: Entry) -> Result<Selection, AdminError> {
+    pub fn select(&self, entry: Entry) -> Result<Selection, AdminError> {
         if !self.options.deleted
             && let Some(backup) = self.first_saved(lineage(&entry.record))?
         {

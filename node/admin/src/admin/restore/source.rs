@@ -47,7 +47,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// Reads the newest sound backup that is old enough, and adds the damaged ones after it to `problems`. Blocking.
-pub(crate) fn choose(
+pub fn choose(
     repository: &Repository,
     account: AccountKey,
     at_us: Option<u64>,

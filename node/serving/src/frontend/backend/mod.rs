@@ -100,7 +100,7 @@ pub enum OutputPermission {
 
 /// Executes the backend requests of one session.
 pub struct Backend {
-    pub(crate) services: Arc<Services>,
+    pub services: Arc<Services>,
     facts: LoginContext,
     pub joined: Option<SessionAccount>,
     exchange: Option<Box<SaslExchange>>,

@@ -89,7 +89,7 @@ impl Backend {
 }
 
 impl Services {
-    pub(crate) async fn on_volume<T: Send + 'static>(
+    pub async fn on_volume<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
     ) -> Result<T, SpoolFailed> {

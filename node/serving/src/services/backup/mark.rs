@@ -30,8 +30,8 @@ const FINE_TICK: Duration = Duration::from_millis(12);
 /// The same for a file system that stores whole seconds.
 const COARSE_TICK: Duration = Duration::from_secs(2);
 
-pub(crate) struct ChangeMark {
-    pub(crate) hash: ContentId,
+pub struct ChangeMark {
+    pub hash: ContentId,
     /// The latest time of the files that other programs write to, since the UNIX epoch.
     newest: Duration,
 }
@@ -46,16 +46,16 @@ impl ChangeMark {
 
 /// Takes the marks of this node's accounts.
 #[derive(Clone)]
-pub(crate) struct MarkReader {
-    pub(crate) services: Arc<Services>,
-    pub(crate) locking: Locking,
+pub struct MarkReader {
+    pub services: Arc<Services>,
+    pub locking: Locking,
     /// `mail.location`.
-    pub(crate) location: Option<MailLocation>,
+    pub location: Option<MailLocation>,
 }
 
 impl MarkReader {
     /// Blocking.
-    pub(crate) fn read(&self, entry: &Entry) -> Result<ChangeMark, AccountError> {
+    pub fn read(&self, entry: &Entry) -> Result<ChangeMark, AccountError> {
         let services = &self.services;
         let fs = &*services.directory.owners.fs_of(entry.record.id());
         let mut facts = Facts { fs, bytes: Vec::new(), newest: Duration::ZERO };

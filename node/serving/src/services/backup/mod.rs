@@ -4,10 +4,10 @@
 //! - Only the threads of [`Backups::run`] touch the destination. Neither mail nor shutdown waits for them.
 //! - An account's backup and prune exclude each other until their blocking work has ended.
 
-pub(crate) mod mark;
+pub mod mark;
 mod prune;
-pub(crate) mod save;
-pub(crate) mod status;
+pub mod save;
+pub mod status;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -29,7 +29,7 @@ const THREADS_MAX: usize = 16;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupError {
+pub enum BackupError {
     #[error("backup.to is not set: add it to the configuration, and restart the node")]
     NotConfigured,
     #[error("backup.to does not answer")]
@@ -42,19 +42,19 @@ pub(crate) enum BackupError {
     NotRun(#[from] NotRun),
 }
 
-pub(crate) struct Backups {
+pub struct Backups {
     tree: Option<Arc<dyn FileTree>>,
     encoding: Encoding,
     site: String,
     threads: Pool,
     locks: Mutex<HashMap<AccountId, Weak<tokio::sync::Mutex<()>>>>,
     /// Held while this node does its share of a run.
-    pub(crate) running: tokio::sync::Mutex<()>,
+    pub running: tokio::sync::Mutex<()>,
     status: Arc<StatusFile>,
 }
 
 impl Backups {
-    pub(crate) fn new(
+    pub fn new(
         config: &Config,
         tree: Option<Arc<dyn FileTree>>,
         encoding: Encoding,
@@ -71,7 +71,7 @@ impl Backups {
     }
 
     /// Runs blocking work at low priority. It must not send requests to an account.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotRun> {
@@ -79,7 +79,7 @@ impl Backups {
     }
 
     /// Like [`Self::run`], for work on a repository.
-    pub(crate) async fn with<T: Send + 'static>(
+    pub async fn with<T: Send + 'static>(
         &self,
         repository: &Repository,
         work: impl FnOnce(&Repository) -> backup::Result<T> + Send + 'static,
@@ -89,11 +89,11 @@ impl Backups {
     }
 
     /// Opens the backups for reading. They may be another site's.
-    pub(crate) async fn open(&self) -> Result<Repository, BackupError> {
+    pub async fn open(&self) -> Result<Repository, BackupError> {
         self.open_by(Repository::open).await
     }
 
-    pub(crate) async fn open_for_writing(&self, if_missing: IfMissing) -> Result<Repository, BackupError> {
+    pub async fn open_for_writing(&self, if_missing: IfMissing) -> Result<Repository, BackupError> {
         let site = self.site.clone();
         self.open_by(move |tree, encoding| Repository::open_for_writing(tree, encoding, &site, if_missing))
             .await
@@ -111,7 +111,7 @@ impl Backups {
     }
 
     /// Keeps this node from saving or pruning the account.
-    pub(crate) async fn lock(&self, account: AccountId) -> OwnedMutexGuard<()> {
+    pub async fn lock(&self, account: AccountId) -> OwnedMutexGuard<()> {
         let lock = {
             let mut locks = self.locks.lock();
             locks.retain(|_, lock| lock.strong_count() > 0);

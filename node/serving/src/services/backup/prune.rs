@@ -17,7 +17,7 @@ use crate::time;
 
 impl Services {
     /// This node must own the account's bucket.
-    pub(crate) async fn prune_backups(
+    pub async fn prune_backups(
         &self,
         repository: &Repository,
         account: AccountKey,

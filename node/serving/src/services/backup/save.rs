@@ -28,14 +28,14 @@ use crate::time;
 /// A capture can change files itself, which outdates the mark before it. A busy account keeps an outdated one.
 const CAPTURES_MAX: usize = 3;
 
-pub(crate) struct SavedAccount {
-    pub(crate) account: AccountKey,
-    pub(crate) saved: Saved,
-    pub(crate) coverage: Coverage,
+pub struct SavedAccount {
+    pub account: AccountKey,
+    pub saved: Saved,
+    pub coverage: Coverage,
 }
 
 /// How much of the account a backup has.
-pub(crate) enum Coverage {
+pub enum Coverage {
     /// Everything, for as long as the account has this mark.
     Whole {
         mark: ContentId,
@@ -49,22 +49,22 @@ pub(crate) enum Coverage {
 
 impl Services {
     /// Waits until this node's catalog has all accounts of the site.
-    pub(crate) async fn complete_catalog(&self) -> Result<(), AccountError> {
+    pub async fn complete_catalog(&self) -> Result<(), AccountError> {
         self.registry.replicator().await_catalogs().await?;
         self.wait_for_search(any_account(0)).await?;
         self.refresh_catalog().await
     }
 }
 
-pub(crate) struct AccountSaver {
-    pub(crate) marks: MarkReader,
-    pub(crate) repository: Repository,
-    pub(crate) if_diverged: IfDiverged,
+pub struct AccountSaver {
+    pub marks: MarkReader,
+    pub repository: Repository,
+    pub if_diverged: IfDiverged,
 }
 
 impl AccountSaver {
     /// The caller must have checked that this site has files of that generation, because opening would create it.
-    pub(crate) fn save<'a>(
+    pub fn save<'a>(
         &'a self,
         user: &'a UserRecord,
         generation: Generation,

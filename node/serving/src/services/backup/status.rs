@@ -21,35 +21,35 @@ const BYTES_MAX: u64 = 1 << 20;
 /// Times are UNIX seconds.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct BackupStatus {
+pub struct BackupStatus {
     /// Counts the changes.
     version: u64,
     /// The values of `backup.to` that the site has written to.
     destinations: BTreeSet<String>,
     /// When a node first found a schedule.
-    pub(crate) scheduled_since: Option<i64>,
-    pub(crate) last_scheduled: Option<ScheduledRun>,
+    pub scheduled_since: Option<i64>,
+    pub last_scheduled: Option<ScheduledRun>,
     /// The start of the last run that saved all accounts, apart from [`Self::failed_accounts`].
-    pub(crate) covered_at: Option<i64>,
-    pub(crate) failed_run: Option<String>,
+    pub covered_at: Option<i64>,
+    pub failed_run: Option<String>,
     /// By account id.
-    pub(crate) failed_accounts: BTreeMap<String, String>,
+    pub failed_accounts: BTreeMap<String, String>,
     /// The start of the last scheduled run whose prune succeeded.
-    pub(crate) last_pruned_at: Option<i64>,
-    pub(crate) failed_prune: Option<String>,
+    pub last_pruned_at: Option<i64>,
+    pub failed_prune: Option<String>,
     /// It stays until a check finds none.
-    pub(crate) damage: Option<String>,
+    pub damage: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ScheduledRun {
-    pub(crate) started_at: i64,
-    pub(crate) ended_at: i64,
-    pub(crate) failures_in_a_row: u32,
+pub struct ScheduledRun {
+    pub started_at: i64,
+    pub ended_at: i64,
+    pub failures_in_a_row: u32,
 }
 
 impl BackupStatus {
-    pub(crate) fn has_used(&self, config: &Config) -> bool {
+    pub fn has_used(&self, config: &Config) -> bool {
         address(config).is_some_and(|address| self.destinations.contains(&address))
     }
 }
@@ -61,18 +61,18 @@ fn address(config: &Config) -> Option<String> {
     }
 }
 
-pub(crate) struct StatusFile {
+pub struct StatusFile {
     directory: PathBuf,
     known: Mutex<BackupStatus>,
 }
 
 impl StatusFile {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub fn new(config: &Config) -> Self {
         Self { directory: config.mail.root.join(".roost"), known: Mutex::default() }
     }
 
     /// Reads the status, and writes it if `change` alters it. Blocking.
-    pub(crate) fn update(&self, change: impl FnOnce(&mut BackupStatus)) -> BackupStatus {
+    pub fn update(&self, change: impl FnOnce(&mut BackupStatus)) -> BackupStatus {
         let fs = DiskFs::new();
         let path = self.directory.join(FILE);
         let mut known = self.known.lock();
@@ -98,15 +98,15 @@ impl StatusFile {
 
 impl Services {
     /// The schedule begins with the site's first account.
-    pub(crate) fn has_had_accounts(&self) -> bool {
+    pub fn has_had_accounts(&self) -> bool {
         self.directory.catalog.read().entries().next().is_some()
     }
 
-    pub(crate) async fn backup_status(&self) -> Result<BackupStatus, NotRun> {
+    pub async fn backup_status(&self) -> Result<BackupStatus, NotRun> {
         self.update_backup_status(|_| ()).await
     }
 
-    pub(crate) async fn update_backup_status(
+    pub async fn update_backup_status(
         &self,
         change: impl FnOnce(&mut BackupStatus) + Send + 'static,
     ) -> Result<BackupStatus, NotRun> {
@@ -114,7 +114,7 @@ impl Services {
         self.threads.run_for_site(move || file.update(change)).await
     }
 
-    pub(crate) async fn note_backup_destination(&self, config: &Config) -> Result<(), NotRun> {
+    pub async fn note_backup_destination(&self, config: &Config) -> Result<(), NotRun> {
         let address = address(config);
         self.update_backup_status(|status| status.destinations.extend(address)).await.map(drop)
     }

@@ -52,7 +52,7 @@ impl Services {
     }
 
     /// If `name` has no user, the user who reaches its account now. A user database that fails shows nobody.
-    pub(crate) async fn heir_of(&self, name: &str, entry: &Entry) -> Option<UserName> {
+    pub async fn heir_of(&self, name: &str, entry: &Entry) -> Option<UserName> {
         if entry.stored().is_none()
             || entry.is_deletion_pending()
             || self.auth.lookup(name).await.ok()?.is_some()
@@ -74,7 +74,7 @@ impl Services {
     }
 
     /// Records `order`, and carries out the pending deletions of an account that this node owns.
-    pub(crate) async fn remove_account(
+    pub async fn remove_account(
         &self,
         user: UserRecord,
         order: Option<DeletionOrder>,

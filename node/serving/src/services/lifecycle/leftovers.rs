@@ -15,9 +15,9 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The first directory of each kind that needs an operator.
 #[derive(Clone, Default)]
-pub(crate) struct Leftovers {
-    pub(crate) late_transfer: Option<PathBuf>,
-    pub(crate) unreadable: Option<PathBuf>,
+pub struct Leftovers {
+    pub late_transfer: Option<PathBuf>,
+    pub unreadable: Option<PathBuf>,
 }
 
 /// Never returns. A deletion changes the catalog last, so empty directories are not polled.

@@ -44,7 +44,7 @@ const REFILL_POLL: Duration = Duration::from_millis(200);
 
 /// What a refill does while many homes are missing.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IfOutage {
+pub enum IfOutage {
     Refuse,
     Proceed,
 }
@@ -163,13 +163,13 @@ impl Services {
         Ok(())
     }
 
-    pub(crate) async fn is_in_outage(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
+    pub async fn is_in_outage(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
         let missing = Arc::clone(account);
         on_volume(&self.threads, move || is_outage(&directory, &missing)).await
     }
 
-    pub(crate) async fn has_lost_home(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
+    pub async fn has_lost_home(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
         let missing = Arc::clone(account);
         Ok(on_volume(&self.threads, move || missing.is_home_removed()).await?
             && self.registry.has_witness(account.id).await?)
@@ -201,7 +201,7 @@ impl Services {
     }
 
     /// Starts an account whose home was removed again, empty and marked for its restore. It needs a new handle.
-    pub(crate) async fn restart_lost_home(&self, account: &Arc<Account>) -> Result<(), AccountAdminError> {
+    pub async fn restart_lost_home(&self, account: &Arc<Account>) -> Result<(), AccountAdminError> {
         self.check_not_moved(account).await?;
         account.set_restore_mark(RestoreMark::Queued).await?;
         if account.retry_time_left().is_some() && self.is_in_outage(account).await? {
@@ -217,7 +217,7 @@ impl Services {
     }
 
     /// If the user's home was removed, starts it again with what the peer sites have.
-    pub(crate) async fn refill_missing_home(
+    pub async fn refill_missing_home(
         &self,
         user: &UserRecord,
         if_outage: IfOutage,

@@ -5,13 +5,13 @@
 
 mod deletion;
 mod leftovers;
-pub(crate) mod missing_home;
+pub mod missing_home;
 mod older_home;
 mod rebuild;
 mod rename;
 mod retention_names;
 mod reused_name;
-pub(crate) mod transfer;
+pub mod transfer;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -35,7 +35,7 @@ use crate::volume::io_pool::IoPool;
 const DEBOUNCE: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
-pub(crate) struct LifecycleState {
+pub struct LifecycleState {
     services: Weak<Services>,
     /// True once the homes have been searched for accounts that the catalog lacks.
     is_searched: watch::Sender<bool>,
@@ -43,13 +43,13 @@ pub(crate) struct LifecycleState {
     /// The catalog's changes since the queue of transfers was found empty. `None` while it is not.
     drained: Mutex<Option<watch::Receiver<()>>>,
     /// Why the last attempt at each pending change has failed.
-    pub(crate) failures: Mutex<HashMap<AccountId, String>>,
-    pub(crate) leftovers: Mutex<leftovers::Leftovers>,
+    pub failures: Mutex<HashMap<AccountId, String>>,
+    pub leftovers: Mutex<leftovers::Leftovers>,
 }
 
 /// Why an account was not deleted or renamed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AccountAdminError {
+pub enum AccountAdminError {
     #[error(transparent)]
     Account(#[from] AccountError),
     #[error(transparent)]
@@ -63,7 +63,7 @@ pub(crate) enum AccountAdminError {
 }
 
 impl Services {
-    pub(crate) fn into_shared(mut self) -> Arc<Self> {
+    pub fn into_shared(mut self) -> Arc<Self> {
         Arc::new_cyclic(|this: &Weak<Self>| {
             self.lifecycle.services = this.clone();
             self.filter.other_accounts = Some(this.clone());
@@ -72,7 +72,7 @@ impl Services {
     }
 
     /// Durably merges entries into the catalog.
-    pub(crate) fn commit(&self, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), AccountError>> {
+    pub fn commit(&self, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), AccountError>> {
         Box::pin(async move {
             let directory = Arc::clone(&self.directory);
             Ok(self.threads.run_for_site(move || directory.commit(entries)).await??)
@@ -80,7 +80,7 @@ impl Services {
     }
 
     /// Reads what the other nodes have written to the catalog.
-    pub(crate) fn refresh_catalog(&self) -> BoxFuture<'_, Result<(), AccountError>> {
+    pub fn refresh_catalog(&self) -> BoxFuture<'_, Result<(), AccountError>> {
         Box::pin(async move {
             let directory = Arc::clone(&self.directory);
             Ok(self.threads.run_for_site(move || directory.refresh()).await??)
@@ -88,7 +88,7 @@ impl Services {
     }
 
     /// The user and location of an account: from the user database if that leads to it, or else from the catalog.
-    pub(crate) async fn user_of(&self, entry: &Entry) -> Result<UserRecord, auth::Unavailable> {
+    pub async fn user_of(&self, entry: &Entry) -> Result<UserRecord, auth::Unavailable> {
         let found = self.auth.lookup_or_removed(entry.user().as_str()).await?;
         let found = found.filter(|found| found.account == entry.record.key);
         Ok(found.unwrap_or_else(|| self.directory.recorded_user(entry)))
@@ -96,7 +96,7 @@ impl Services {
 
     /// Carries out the pending deletion or rename of an account that this node owns. The caller must not hold
     /// `Registry::changing`.
-    pub(crate) fn settle<'a>(&'a self, key: &'a UserName) -> BoxFuture<'a, Result<(), AccountAdminError>> {
+    pub fn settle<'a>(&'a self, key: &'a UserName) -> BoxFuture<'a, Result<(), AccountAdminError>> {
         async move {
             let services = self.lifecycle.services.upgrade().ok_or(AccountError::Stopping)?;
             let key = key.clone();
@@ -173,7 +173,7 @@ impl Services {
 }
 
 /// Keeps the catalog complete and current, and carries out its changes, until shutdown.
-pub(crate) async fn run(services: Arc<Services>, locking: Locking, mut ended: watch::Receiver<bool>) {
+pub async fn run(services: Arc<Services>, locking: Locking, mut ended: watch::Receiver<bool>) {
     tokio::select! {
         () = rebuild::run(&services, &locking) => {}
         () = maintain_files(&services, &locking) => {}

@@ -23,14 +23,14 @@ const REPLACED: &str = "this account is being recovered: log in again";
 
 impl Services {
     /// What the reachable peers have of an account that is offline.
-    pub(crate) async fn peer_copy(&self, account: &Arc<Account>) -> Result<PeerCopy, AccountError> {
+    pub async fn peer_copy(&self, account: &Arc<Account>) -> Result<PeerCopy, AccountError> {
         let offline = Arc::clone(account);
         let had = self.threads.run_for_site(move || offline.last_version()).await??;
         Ok(self.registry.replicator().best_copy(&account.replica(), had.as_ref()).await)
     }
 
     /// Opens an offline account if a peer can send all that it has lost. Returns whether it is open.
-    pub(crate) async fn refill_older_home(&self, account: &Arc<Account>) -> bool {
+    pub async fn refill_older_home(&self, account: &Arc<Account>) -> bool {
         // A peer whose own copy is offline asks back, and must not be asked again.
         let Ok(_refilling) = account.refilling.try_lock() else {
             let _ = tokio::time::timeout(OTHER_CALLER_WAIT, account.refilling.lock()).await;
@@ -74,7 +74,7 @@ impl Services {
 
     /// Prepares one of many accounts for the acceptance of a loss. Fails in an outage, and waits until a stale view
     /// of the volume is ruled out.
-    pub(crate) async fn confirm_loss(&self, user: &UserRecord) -> Result<(), AccountAdminError> {
+    pub async fn confirm_loss(&self, user: &UserRecord) -> Result<(), AccountAdminError> {
         let account = self.unopened(user).await?;
         if self.has_lost_home(&account).await? && self.is_in_outage(&account).await? {
             return Err(AccountError::ManyHomesMissing.into());

@@ -59,7 +59,7 @@ pub(super) async fn run(services: &Services, locking: &Locking) {
 
 impl Services {
     /// Waits for the first search, before which the catalog may lack accounts.
-    pub(crate) async fn searched_homes(&self) {
+    pub async fn searched_homes(&self) {
         let _ = self.lifecycle.is_searched.subscribe().wait_for(|is_searched| *is_searched).await;
     }
 

@@ -71,10 +71,7 @@ impl Services {
     }
 
     /// Carries out a rename that was just recorded, and the merge that it may need.
-    pub(crate) fn settle_rename<'a>(
-        &'a self,
-        key: &'a UserName,
-    ) -> BoxFuture<'a, Result<(), AccountAdminError>> {
+    pub fn settle_rename<'a>(&'a self, key: &'a UserName) -> BoxFuture<'a, Result<(), AccountAdminError>> {
         Box::pin(async move {
             let naming = self.directory.catalog.read().entry(key).record.namings.pop_last();
             if let Some(NamingCause::Renamed { replaces, .. }) = naming.map(|naming| naming.cause)
@@ -208,11 +205,7 @@ impl Services {
 
     /// Handles a peer's account whose user leads to the store of the account `local` here. If `local` is the younger
     /// one and no other site has written to it, it gives up its store and its mail. This node must own `local`.
-    pub(crate) async fn join_aliases(
-        &self,
-        arriving: &Entry,
-        local: &UserRecord,
-    ) -> Result<(), AccountAdminError> {
+    pub async fn join_aliases(&self, arriving: &Entry, local: &UserRecord) -> Result<(), AccountAdminError> {
         let own = self.directory.catalog.read().entry(&local.account);
         let age =
             |entry: &Entry| (entry.record.created.map(|created| created.at_us), entry.record.key.clone());

@@ -57,7 +57,7 @@ pub(super) async fn run(services: &Services) {
 
 impl Services {
     /// Whether a deleted account may have mail that is in no other account yet, and so does not replicate.
-    pub(crate) fn may_have_mail_in_transit(&self) -> bool {
+    pub fn may_have_mail_in_transit(&self) -> bool {
         let table = self.directory.catalog.read();
         let mut pending = table.pending().iter().filter_map(|id| table.get(*id));
         pending.any(|entry| entry.is_deletion_pending())
@@ -75,7 +75,7 @@ impl Services {
     }
 
     /// Returns whether all mail that was queued from this account has been imported in time.
-    pub(crate) async fn wait_for_transfers(
+    pub async fn wait_for_transfers(
         &self,
         from: AccountId,
         wait: Duration,
@@ -244,7 +244,7 @@ async fn ensure_mailbox(account: &Account, name: MailboxName) -> Result<MailboxI
     Ok(mailbox)
 }
 
-pub(crate) async fn import_batch(
+pub async fn import_batch(
     account: &Account,
     mailbox: MailboxId,
     mut messages: Vec<ImportedMessage>,

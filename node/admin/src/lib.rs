@@ -1,0 +1,11 @@
+//! A running node as its operators and its peer sites see it: its state, its roster, and the operations on them.
+
+pub mod admin;
+pub mod context;
+mod replication_host;
+pub mod roster;
+
+#[cfg(feature = "seeded-bugs")]
+use roost_accounts::seeded_bugs;
+use roost_accounts::{accounts, cluster, sandbox, telemetry, time, volume};
+use roost_serving::{frontend, services};

@@ -3,6 +3,7 @@
 use testkit::storage::{P256, encryption_keys};
 
 use super::shell;
+use crate::backup::fixture::{TO_DIRECTORY, back_up};
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::pair::{Pair, pair};
@@ -55,6 +56,13 @@ pub(super) fn wait_for_account(node: &Node, prefix: &str, messages: usize) -> St
         exported.stdout.starts_with(&format!("{messages} messages")).then_some(())
     });
     name
+}
+
+/// Returns when the catch-up scan of a new start has checked every listed user.
+pub(super) fn restart_and_scan(site: &mut Node) {
+    site.stop();
+    site.start_again();
+    eventually("the scan ends", || (site.peer_status()["looked"]["all"] == true).then_some(()));
 }
 
 fn with_home(node: &Node, user: &str, home: &str) -> String {
@@ -135,6 +143,45 @@ fn a_deletion_finds_a_named_home_after_its_user_has_left() {
     for user in [ADA, GRACE] {
         a.roost(&["account", "delete", user, "--yes"]).fails(67);
     }
+}
+
+#[test]
+fn the_scan_leaves_a_deleted_home_alone_until_it_has_a_new_store() {
+    let Pair { mut a, b, _pki } = pair([("", ""); 2]);
+    fill_both(&a, &b, &[ADA]);
+    a.write("mail/example.org/ada/notes", "This file keeps the home in place.\n");
+    a.roost(&["account", "delete", ADA, "--yes"]).ok();
+    assert_eq!(shell(&a, "ls -A mail/example.org/ada"), "notes\n");
+
+    restart_and_scan(&mut a);
+    assert_eq!(shell(&a, "ls -A mail/example.org/ada"), "notes\n");
+
+    shell(&a, "mkdir -p mail/next/cur mail/next/new mail/next/tmp");
+    a.write("mail/next/cur/1.next:2,", "Subject: next\n\n");
+    a.take_ownership("mail/next");
+    shell(&a, "mv mail/next mail/example.org/ada/Maildir");
+
+    restart_and_scan(&mut a);
+    assert!(a.path("mail/example.org/ada/.roost").exists());
+    eventually("b has the next user's mail", || (b.inbox_subjects(ADA) == ["next"]).then_some(()));
+}
+
+#[test]
+fn a_backup_leaves_a_deleted_mbox_directory_alone_until_there_is_new_mail() {
+    let mut node = start_with_spool("");
+    node.restart_adding(TO_DIRECTORY);
+    deliver(&node, ADA, "old");
+    node.write("mail/example.org/ada/mail/notes", "This file keeps the directory in place.\n");
+    node.take_ownership("mail/example.org/ada/mail");
+    node.roost(&["account", "delete", ADA, "--yes"]).ok();
+    assert_eq!(shell(&node, "ls -A mail/example.org/ada"), "mail\n");
+
+    back_up(&node);
+    assert_eq!(shell(&node, "ls -A mail/example.org/ada"), "mail\n");
+
+    node.write("run/spool/ada", MBOX_ENTRY);
+    back_up(&node);
+    assert!(node.path("mail/example.org/ada/.roost").exists());
 }
 
 #[test]

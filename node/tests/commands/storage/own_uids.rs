@@ -93,15 +93,15 @@ fn encryption_and_a_second_site_work() {
         assert_eq!(shell(site, "grep -rli marmalade home || true"), "");
     }
 
-    // The scan at a site's start opens listed users that have no account, as a deleted one has not.
-    for site in [&a, &b] {
-        eventually("the scans end", || (!site.path("mail/.roost/refilling").exists()).then_some(()));
-    }
     a.roost(&["account", "delete", ADA, "--yes"]).ok();
 
     let files = || shell(&b, "find home/ada -mindepth 1");
     let emptied = testkit::wait::until(TIMEOUT, || files().is_empty().then_some(()));
     assert!(emptied.is_some(), "site b has kept:\n{}", files());
+
+    // Ada's uid cannot remove the home itself, and she is still listed.
+    super::deletion::restart_and_scan(&mut b);
+    assert_eq!(shell(&b, "find home/ada -mindepth 1"), "");
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! LMTP deliveries that arrive at a node which does not own the recipients' accounts (L-CN2).
 
-use std::time::Duration;
-
 use model::ContentId;
 use model::ownership::OwnerNode;
 use roost::cluster::router::NOT_OWNER_MAX;
@@ -100,13 +98,12 @@ fn a_failure_at_one_owner_affects_only_its_recipient() {
 fn a_delivery_waits_for_the_next_owner() {
     let world = world();
     drop(world.three);
-    let owners = std::sync::Arc::clone(&world.edge.owners);
-    let granted = std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_millis(800));
-        owners.set(BOB, OwnerNode::Node(2));
-    });
-    let replies = send(&mut mta(&world.edge), &[BOB, ADA], &message("late", 100));
-    granted.join().unwrap();
+    let mut mta = mta(&world.edge);
+    let delivery = std::thread::spawn(move || send(&mut mta, &[BOB, ADA], &message("late", 100)));
+    world.edge.wait_for_unreachable_owner();
+
+    world.edge.owners.set(BOB, OwnerNode::Node(2));
+    let replies = delivery.join().unwrap();
     assert!(replies.iter().all(|reply| reply.starts_with("250 ")), "{replies:?}");
     assert_eq!(inbox_count(&world.two, BOB), 1);
 }

@@ -1,11 +1,30 @@
 //! Moving an account to another node while it is in use. The move is invisible to clients (L-CN3).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::site::{Site, send, site};
-use crate::world::{ADA, Client, message};
+use crate::world::{ADA, Client, eventually, message};
+
+/// Counts the rounds of requests that the client of each node has completed.
+#[derive(Default)]
+struct Rounds([AtomicUsize; 3]);
+
+impl Rounds {
+    fn at(&self, node: u8) -> &AtomicUsize {
+        &self.0[usize::from(node) - 1]
+    }
+
+    /// Waits until the clients of these nodes have each begun and completed another round.
+    fn wait_for_next(&self, nodes: &[u8]) {
+        for node in nodes {
+            let completed = || self.at(*node).load(Ordering::Relaxed);
+            let in_progress = completed() + 1;
+            eventually("a round at the new owner", || completed() > in_progress);
+        }
+    }
+}
 
 fn idle(mut client: Client) -> Client {
     client.command("a SELECT INBOX", "a OK ");
@@ -86,7 +105,9 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
         site.deliver(1, ADA, &message("x", 100));
     }
     let stop = Arc::new(AtomicBool::new(false));
+    let rounds = Arc::new(Rounds::default());
     let clients = [1, 2].map(|at| {
+        let rounds = Arc::clone(&rounds);
         let (stop, mut client) = (Arc::clone(&stop), site.node(at).imap(ADA));
         std::thread::spawn(move || {
             client.command("a SELECT INBOX", "a OK ");
@@ -105,6 +126,7 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
                     let output = client.read_reply(&format!("t{tag} OK "));
                     assert_eq!(output.lines().filter(|line| line.starts_with('t')).count(), 1, "{output}");
                 }
+                rounds.at(at).fetch_add(1, Ordering::Relaxed);
             }
             client.command("z LOGOUT", "z OK ");
             number
@@ -112,7 +134,7 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
     });
     for to in [2, 3, 1, 3, 2, 1, 2, 3] {
         site.relocate(ADA, to);
-        std::thread::sleep(Duration::from_millis(100));
+        rounds.wait_for_next(&[1, 2]);
     }
     // These moves start while the sessions are still resuming from the one before.
     for to in [1, 2].repeat(5) {
@@ -129,7 +151,9 @@ fn deliveries_during_moves_are_all_stored_and_none_twice() {
     let site = Arc::new(site());
     site.assign(ADA, 1);
     let stop = Arc::new(AtomicBool::new(false));
+    let rounds = Arc::new(Rounds::default());
     let mtas = [1u8, 2, 3].map(|at| {
+        let rounds = Arc::clone(&rounds);
         let (stop, mut mta) = (Arc::clone(&stop), site.node(at).client("lmtp"));
         std::thread::spawn(move || {
             mta.read_reply("220 ");
@@ -140,13 +164,14 @@ fn deliveries_during_moves_are_all_stored_and_none_twice() {
                 let reply = send(&mut mta, ADA, &message(&token, 200));
                 assert!(reply.starts_with("250 "), "{token}: {reply}");
                 sent.push(token);
+                rounds.at(at).fetch_add(1, Ordering::Relaxed);
             }
             sent
         })
     });
     for to in [2, 3, 1, 3, 2, 1] {
         site.relocate(ADA, to);
-        std::thread::sleep(Duration::from_millis(150));
+        rounds.wait_for_next(&[1, 2, 3]);
     }
     stop.store(true, Ordering::Relaxed);
     let sent: Vec<String> = mtas.into_iter().flat_map(|mta| mta.join().unwrap()).collect();

@@ -1,10 +1,10 @@
 //! Proxied sessions whose owner dies, stops or changes, and unauthenticated connections to the peer listener.
 
-use std::time::Duration;
+use std::sync::{Arc, mpsc};
 
 use model::ownership::OwnerNode;
 
-use crate::world::{ADA, BOB, EVE, eventually, message, world};
+use crate::world::{ADA, BOB, EVE, TIMEOUT, eventually, message, world};
 
 #[test]
 fn clients_of_a_dead_owner_get_bye_or_are_disconnected() {
@@ -32,8 +32,11 @@ fn no_bye_is_appended_to_a_truncated_response() {
     client.command("b SELECT INBOX", "b OK ");
     client.send_line("c FETCH 1 BODY.PEEK[]");
     client.read_reply("* 1 FETCH (");
+
+    let sessions = Arc::clone(&world.two.running().services.sessions);
     drop(world.two);
-    std::thread::sleep(Duration::from_millis(300));
+    eventually("the end of the session at its owner", || sessions.list().is_empty());
+
     let rest = client.read_rest();
     let tail = String::from_utf8_lossy(&rest[rest.len().saturating_sub(200)..]).into_owned();
     assert!(rest.len() < text.len(), "the message was cut off");
@@ -63,11 +66,16 @@ fn sessions_resume_at_the_next_owner_or_end_if_there_is_none() {
 #[test]
 fn a_session_gets_bye_if_its_account_moves_during_proxy_setup() {
     let world = world();
-    let edge = std::sync::Arc::clone(&world.edge.owners);
+    let mut bystander = world.edge.imap(BOB);
+    bystander.command("a NOOP", "a OK ");
+
+    let edge = Arc::clone(&world.edge.owners);
     world.two.owners.on_next_lookup(ADA, move || {
+        // The edge node must scan its sessions before this one is registered as Ada's. The scan looks Bob up.
+        let (scanning, scanned) = mpsc::channel();
+        edge.on_next_lookup(BOB, move || scanning.send(()).unwrap());
         edge.set(ADA, OwnerNode::Unowned);
-        // Give the edge node time to scan its sessions, before this one is registered as Ada's.
-        std::thread::sleep(Duration::from_millis(300));
+        scanned.recv_timeout(TIMEOUT).unwrap();
     });
     world.edge.imap(ADA).read_reply("* BYE [UNAVAILABLE] Account has moved");
 }
@@ -76,15 +84,17 @@ fn a_session_gets_bye_if_its_account_moves_during_proxy_setup() {
 fn logins_wait_until_a_dead_owner_is_replaced() {
     let world = world();
     drop(world.two);
-    let owners = std::sync::Arc::clone(&world.edge.owners);
-    let granted = std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_millis(700));
-        owners.set(ADA, OwnerNode::Unowned);
-        std::thread::sleep(Duration::from_millis(700));
-        owners.set(ADA, OwnerNode::Local);
+
+    let mut client = std::thread::scope(|scope| {
+        let login = scope.spawn(|| world.edge.imap(ADA));
+        world.edge.wait_for_unreachable_owner();
+
+        world.edge.owners.set(ADA, OwnerNode::Unowned);
+        eventually("a login that waits for an owner", || world.edge.owners.was_requested(ADA));
+
+        world.edge.owners.set(ADA, OwnerNode::Local);
+        login.join().unwrap()
     });
-    let mut client = world.edge.imap(ADA);
-    granted.join().unwrap();
     client.command("a SELECT INBOX", "a OK ");
     assert_eq!(world.edge.live()[0].via, None);
 }

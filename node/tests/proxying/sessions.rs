@@ -3,7 +3,6 @@
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
-use std::time::Duration;
 
 use model::ownership::OwnerNode;
 use roost::cluster::sessions::ProxyLink;
@@ -171,7 +170,17 @@ fn a_stalled_reader_blocks_no_other_client_and_loses_no_data() {
     for number in 0..8 {
         slow.send_line(&format!("f{number} FETCH 1 BODY.PEEK[]"));
     }
-    std::thread::sleep(Duration::from_millis(500));
+
+    // The reader has stalled when its input no longer grows, while a whole message reaches another client.
+    let mut other = world.edge.imap(ADA);
+    other.command("a SELECT INBOX", "a OK ");
+    let mut unread = vec![0; 8 * text.len()];
+    eventually("a stalled reader", || {
+        let before = slow.stream.peek(&mut unread).unwrap();
+        other.command("b FETCH 1 BODY.PEEK[]", "b OK ");
+        slow.stream.peek(&mut unread).unwrap() == before
+    });
+
     for _ in 0..20 {
         world.edge.imap(ADA).command("a LOGOUT", "a OK ");
         world.edge.imap(BOB).command("a LOGOUT", "a OK ");

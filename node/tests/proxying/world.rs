@@ -1,6 +1,6 @@
 //! Fixtures: in-process nodes, an ownership table that the test controls, and a line-based client.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,6 +34,7 @@ pub(crate) struct ScriptedOwners {
     owners: Mutex<BTreeMap<AccountId, OwnerNode>>,
     version: watch::Sender<u64>,
     on_lookup: Mutex<Option<(AccountId, LookupHook)>>,
+    requested: Mutex<BTreeSet<AccountId>>,
 }
 
 type LookupHook = Box<dyn FnOnce() + Send>;
@@ -44,6 +45,7 @@ impl ScriptedOwners {
             owners: Mutex::default(),
             version: watch::Sender::new(1),
             on_lookup: Mutex::default(),
+            requested: Mutex::default(),
         })
     }
 
@@ -55,6 +57,11 @@ impl ScriptedOwners {
     /// Runs the callback once, during this node's next lookup of the account's owner.
     pub(crate) fn on_next_lookup(&self, user: &str, happening: impl FnOnce() + Send + 'static) {
         *self.on_lookup.lock() = Some((account(user), Box::new(happening)));
+    }
+
+    /// Whether this node has found the account without an owner, and has asked for it.
+    pub(crate) fn was_requested(&self, user: &str) -> bool {
+        self.requested.lock().contains(&account(user))
     }
 
     /// Sets the account's owner and the table's version.
@@ -77,7 +84,9 @@ impl OwnershipMap for ScriptedOwners {
         self.version.subscribe()
     }
 
-    fn request_ownership(&self, _account: AccountId) {}
+    fn request_ownership(&self, account: AccountId) {
+        self.requested.lock().insert(account);
+    }
 }
 
 pub(crate) fn account(user: &str) -> AccountId {
@@ -243,6 +252,13 @@ impl InProcessNode {
             .metrics_text()
             .lines()
             .any(|found| !found.starts_with('#') && found.contains(line))
+    }
+
+    /// Waits until this node has failed to reach an owner, and is about to try again.
+    pub(crate) fn wait_for_unreachable_owner(&self) {
+        eventually("an attempt at the dead owner", || {
+            self.has_metric("roost_router_retries_total{kind=\"unreachable\"}")
+        });
     }
 
     /// Stops the node as SIGTERM would.

@@ -31,6 +31,8 @@ pub mod proxy;
 #[cfg(feature = "harness")]
 pub mod roost;
 #[cfg(feature = "harness")]
+pub mod settle;
+#[cfg(feature = "harness")]
 pub mod socket;
 #[cfg(feature = "harness")]
 pub mod storage;

@@ -14,8 +14,6 @@ fn deliver(node: &Node, user: &str, subject: &str) {
 
 fn pair_with_a_message() -> Pair {
     let sites = pair([("", ""), ("", "")]);
-    sites.a.wait_for_peers(true);
-    sites.b.wait_for_peers(true);
     deliver(&sites.a, ADA, "old");
     eventually("b has it", || (sites.b.inbox_count(ADA) == 1).then_some(()));
     sites

@@ -56,7 +56,6 @@ fn a_damaged_catalog_is_rebuilt_from_the_homes() {
 #[test]
 fn a_site_that_has_lost_its_catalog_does_not_repeat_a_deletion() {
     let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     change_accounts(&[&a, &b]);
     a.stop();
 

@@ -21,10 +21,10 @@ fn export(node: &Node, user: &str) -> CliOutput {
 
 #[test]
 fn an_account_without_a_user_is_listed_and_gets_the_new_key() {
-    let mut node = Node::start();
+    let node = Node::prepare();
     let [old, new] = ["old", "new"].map(|name| encryption_keys(&node.path(name), P256));
     node.write("users", &format!("{ADA}:{{PLAIN}}x::::@DIR@/mail/people/1\n"));
-    node.restart_with("[listen]", &format!("{old}\n[listen]"));
+    let mut node = node.with_mail(&old).started();
     node.save(ADA, "INBOX", MESSAGE);
     node.set_users(ONLY_GRACE);
 

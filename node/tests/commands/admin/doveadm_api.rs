@@ -9,13 +9,12 @@ use serde_json::{Value, json};
 use crate::fixtures::node::{ADA, GRACE, Node};
 
 fn start() -> (Node, SocketAddr) {
-    let mut node = Node::start();
+    let node = Node::prepare();
     let address = testkit::reserve_port();
     node.edit_config("[listen]", &format!("[listen]\nadmin_http = \"{address}\""));
-    node.restart_adding(
-        "[api]\ntokens = [{ name = 'panel', token = 'panel-token', scope = 'admin' }, \
-         { name = 'billing', token = 'billing-token', scope = 'read' }]",
-    );
+    let sections = "[api]\ntokens = [{ name = 'panel', token = 'panel-token', scope = 'admin' }, \
+         { name = 'billing', token = 'billing-token', scope = 'read' }]";
+    let node = node.with_sections(sections).started();
     (node, address)
 }
 

@@ -1,7 +1,5 @@
 //! Quota limits from the configuration and from the user database.
 
-use std::path::Path;
-
 use serde_json::json;
 
 use crate::fixtures::node::{ADA, GRACE, Node};
@@ -55,10 +53,7 @@ fn an_invalid_quota_rule_is_logged_once_and_blocks_nothing() {
 
 #[test]
 fn a_delivery_succeeds_if_only_its_second_copy_exceeds_the_quota() {
-    let node = Node::start_with(
-        Path::new("mail"),
-        &[String::new(), String::new(), "[quota]\nmessages = 1\n".to_owned()],
-    );
+    let node = Node::prepare().with_sections("[quota]\nmessages = 1").started();
     let script = b"require \"fileinto\"; fileinto \"Archive\"; keep;";
     node.roost_with(&["sieve", "put", ADA, "both", "--activate"], script).ok();
     node.roost(&["mailbox", "create", ADA, "Archive"]).ok();
@@ -69,8 +64,7 @@ fn a_delivery_succeeds_if_only_its_second_copy_exceeds_the_quota() {
 
 #[test]
 fn full_tempfail_defers_mail_that_exceeds_the_quota() {
-    let quota = "[quota]\nmessages = 1\nfull_tempfail = true\n".to_owned();
-    let node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), quota]);
+    let node = Node::prepare().with_sections("[quota]\nmessages = 1\nfull_tempfail = true").started();
     assert!(node.deliver_to(ADA, "1").starts_with("250 "));
     let output = node.deliver_to(ADA, "2");
     assert!(output.starts_with("452 4.2.2 "), "{output}");

@@ -4,7 +4,7 @@ use testkit::databases::DatabaseProcess;
 
 use crate::fixtures::node::{ADA, Node, SocketClient, eventually};
 use crate::fixtures::nodes::{Nodes, user};
-use crate::fixtures::pair::pair;
+use crate::fixtures::pair::{prepared_pair, start_sites};
 use crate::user_databases::{deliver, login};
 
 pub(crate) fn policy(client: &mut SocketClient, state: &str, recipient: &str, size: u32) -> String {
@@ -19,9 +19,10 @@ pub(crate) fn policy(client: &mut SocketClient, state: &str, recipient: &str, si
 
 #[test]
 fn the_policy_service_accepts_mail_if_the_quota_does_not_limit_deliveries() {
-    let mut node = Node::start();
     let quota = "[quota]\nstorage = \"1K\"\nlimits_deliveries = false";
-    node.restart_with("[listen]\n", &format!("{quota}\n[listen]\nquota_policy = \"unix:run/policy\"\n"));
+    let node = Node::prepare()
+        .with_edit("[listen]\n", &format!("{quota}\n[listen]\nquota_policy = \"unix:run/policy\"\n"))
+        .started();
 
     let mut client = node.connect("policy");
     assert_eq!(policy(&mut client, "RCPT", ADA, 2000), "DUNNO");
@@ -32,9 +33,8 @@ fn every_node_answers_the_policy_service_and_can_deliver_past_the_quota() {
     let (mut nodes, user) = (Nodes::prepare(3, 3, 1), user(0));
     for id in 1..=3 {
         nodes.edit(id, "[listen]\n", "[quota]\nstorage = \"1K\"\npolicy_toolarge = \"552 big\"\n[listen]\nquota_policy = \"unix:run/policy\"\n");
-        nodes.launch(id);
     }
-    (1..=3).for_each(|id| nodes.wait_ready(id));
+    nodes.start_all();
     nodes.save(1, &user, &"x".repeat(900));
     let mut clients = [1, 2, 3].map(|id| nodes.connect(id, "policy").unwrap());
     for client in &mut clients {
@@ -69,8 +69,8 @@ fn every_node_answers_the_policy_service_and_can_deliver_past_the_quota() {
 
 #[test]
 fn a_warning_runs_once_and_only_at_the_site_of_the_change() {
-    let mut sites = pair([("", ""); 2]);
-    for node in [&mut sites.a, &mut sites.b] {
+    let mut sites = prepared_pair([("", ""); 2]);
+    for node in [&sites.a, &sites.b] {
         node.write("warn", "#!/bin/sh\necho \"$@\" >> @DIR@/run/warned\n");
         let entry = |(name, keys)| {
             format!(
@@ -79,8 +79,9 @@ fn a_warning_runs_once_and_only_at_the_site_of_the_change() {
             )
         };
         let warnings = [("high", "percent = 50"), ("low", "percent = 50\nbelow = true")].map(entry).concat();
-        node.restart_adding(&format!("[quota]\nmessages = 4\n{warnings}"));
+        node.add_sections(&format!("[quota]\nmessages = 4\n{warnings}"));
     }
+    start_sites([&mut sites.a, &mut sites.b]);
     assert_eq!(["one", "two", "three"].map(|id| deliver(&sites.a, ADA, id)), [250; 3]);
     eventually("the mail is replicated", || (sites.b.inbox_count(ADA) == 3).then_some(()));
     sites.b.roost(&["expunge", ADA, "all"]).ok();
@@ -94,10 +95,14 @@ fn a_warning_runs_once_and_only_at_the_site_of_the_change() {
 #[test]
 fn usage_is_written_after_an_outage_that_delays_no_mail() {
     let Some(mut redis) = DatabaseProcess::redis() else { return };
-    let mut node = Node::start();
+    let node = Node::prepare();
     node.edit_config("[auth]\n", "[auth]\nlast_login_to = \"logins\"\nlast_login_key = \"%s/%n\"\n");
-    node.restart_adding(&format!("[quota]\nreport_to = \"usage\"\n[[dict]]\nname = \"usage\"\ndriver = \"redis\"\nurl = \"redis://127.0.0.1:{}\"\n\
-         [[dict]]\nname = \"logins\"\ndriver = \"file\"\npath = \"run/logins\"", redis.port));
+    let sections = format!(
+        "[quota]\nreport_to = \"usage\"\n[[dict]]\nname = \"usage\"\ndriver = \"redis\"\nurl = \"redis://127.0.0.1:{}\"\n\
+         [[dict]]\nname = \"logins\"\ndriver = \"file\"\npath = \"run/logins\"",
+        redis.port
+    );
+    let node = node.with_sections(&sections).started();
     redis.stop();
     assert_eq!(["one", "two"].map(|id| deliver(&node, ADA, id)), [250; 2]);
     eventually("the write fails", || node.log().contains("cannot write to a dictionary").then_some(()));

@@ -166,7 +166,6 @@ fn a_store_keeps_its_account_when_its_first_name_passes_to_another_person() {
 #[test]
 fn accounts_that_a_cut_made_for_one_person_become_one() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     for site in [&a, &b] {
         set_users(site, "ada=ada");
     }

@@ -139,9 +139,8 @@ fn a_cluster_saves_every_account_also_after_losing_a_node() {
     let mut nodes = Nodes::prepare(3, 3, USERS);
     for id in 1..=3 {
         nodes.configure(id, 3, "[backup]\nto = \"../backup\"\n");
-        nodes.launch(id);
     }
-    (1..=3).for_each(|id| nodes.wait_ready(id));
+    nodes.start_all();
     for number in 0..USERS {
         nodes.save(number % 3 + 1, &user(number), "Subject: one\r\n\r\nx\r\n");
     }

@@ -186,9 +186,8 @@ fn nodes_with_different_directories_are_told_so() {
     let mut nodes = Nodes::prepare(3, 3, 1);
     for id in 1..=3 {
         nodes.configure(id, 3, "[backup]\nto = \"backup\"\n");
-        nodes.launch(id);
     }
-    (1..=3).for_each(|id| nodes.wait_ready(id));
+    nodes.start_all();
     nodes.save(1, &user(0), "Subject: one\r\n\r\nx\r\n");
     let owner = nodes.owner(1, &user(0));
     let other = owner % 3 + 1;

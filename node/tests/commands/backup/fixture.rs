@@ -1,6 +1,5 @@
 //! Fixture: nodes that back up to the directory `backup` beside their configuration, or to MinIO.
 
-use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
@@ -19,8 +18,11 @@ pub(crate) fn to_bucket(port: u16) -> String {
 
 /// Starts a node with more keys for `[mail]`, and more sections.
 pub(crate) fn start(mail: &str, sections: &str) -> Node {
-    let listen = "admin_http = [\"127.0.0.1:0\"]\n".to_owned();
-    Node::start_with(Path::new("mail"), &[format!("{mail}\n"), listen, sections.to_owned()])
+    Node::prepare()
+        .with_mail(mail)
+        .with_listen("admin_http = [\"127.0.0.1:0\"]")
+        .with_sections(sections)
+        .started()
 }
 
 #[track_caller]

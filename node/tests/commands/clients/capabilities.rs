@@ -8,7 +8,7 @@ use testkit::socket::Endpoint;
 
 use crate::fixtures::node::{ADA, Node, ROOST, connect_tcp, run, write_file};
 use crate::fixtures::old_server::Session;
-use crate::fixtures::pair::{addresses, pki, site_config};
+use crate::fixtures::pair::{addresses, pki, prepared_site};
 
 fn hide(node: &mut Node, names: &[impl std::fmt::Debug]) {
     node.restart_with("[quirks]", &format!("[quirks]\nhidden_capabilities = {names:?}"));
@@ -36,7 +36,7 @@ fn imported(settings: &str) -> Vec<String> {
 fn mailbox_names_keep_their_spelling_after_a_switch_whatever_the_client_enables() {
     let hidden = imported("");
     assert_eq!(hidden, ["IMAP4rev2", "UTF8=ACCEPT"]);
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     hide(&mut node, &hidden);
     node.roost(&["mailbox", "create", ADA, "Q&A", "Reçus"]).ok();
 
@@ -61,7 +61,7 @@ fn the_import_hides_what_dovecot_did_not_offer() {
         assert_eq!(imported(settings).join(" "), hidden, "{settings}");
     }
 
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     hide(&mut node, &imported("protocol imap {\n imap_capability = IMAP4rev1 Literal+  move\n}"));
     let offered = session(&node).request("CAPABILITY");
     assert!(offered.contains("* CAPABILITY IMAP4rev1 LITERAL+ MOVE\r\n"), "{offered}");
@@ -84,7 +84,7 @@ fn a_name_that_cannot_be_hidden_is_refused() {
 fn an_edge_hides_its_own_list_and_that_of_the_full_node() {
     let pki = pki(&["a"]);
     let [peer, imap] = addresses();
-    let mut node = Node::start_with(Path::new("mail"), &site_config(pki.path(), 0, &[peer], ("", "")));
+    let mut node = prepared_site(pki.path(), 0, &[peer], ("", ""));
     hide(&mut node, &[" imap4REV2", "BINARY"]);
 
     run(&["cluster", "pki", "issue", pki.path().to_str().unwrap(), "--edge", "--site=a", "--node=1"], b"")

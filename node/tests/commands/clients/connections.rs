@@ -3,7 +3,6 @@
 use std::io::{BufRead as _, BufReader};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::sync::Arc;
 
 use nix::sys::signal::Signal;
@@ -19,10 +18,7 @@ fn first_line(address: SocketAddr) -> (TcpStream, String) {
 }
 
 fn with_imaps(address: SocketAddr, rest: &str) -> Node {
-    Node::start_with(
-        Path::new("mail"),
-        &[String::new(), format!("imaps = [\"{address}\"]\n"), rest.to_owned()],
-    )
+    Node::prepare().with_listen(&format!("imaps = [\"{address}\"]")).with_sections(rest).started()
 }
 
 /// Writes `STEM.pem` and `STEM.key`, sets the key file's mode, and returns the certificate.
@@ -63,10 +59,11 @@ fn silent_tls_connections_are_limited_per_address_and_do_not_block_delivery() {
 
 #[test]
 fn a_client_over_the_connection_limit_gets_bye_and_delivery_still_works() {
-    let (mut node, address) = (Node::start(), testkit::reserve_port());
+    let node = Node::prepare();
+    let address = testkit::reserve_port();
     node.reconfigure("info", "[limits]\nconnections = 4\nconnections_unauthenticated = 2\n");
     node.edit_config("[auth]\n", "[auth]\ntrusted_networks = [\"127.0.0.0/8\"]\n");
-    node.restart_with("unix:run/imap", &address.to_string());
+    let node = node.with_edit("unix:run/imap", &address.to_string()).started();
     let held: Vec<_> = (0..5).map(|_| first_line(address)).collect();
     assert!(held[..4].iter().all(|(_, line)| line.starts_with("* OK")), "the network is trusted: {held:?}");
     assert!(held[4].1.starts_with("* BYE [UNAVAILABLE] too many"), "{held:?}");
@@ -94,11 +91,7 @@ fn the_node_raises_its_soft_limits() {
 fn thousands_of_accounts_receive_mail_with_1024_open_files() {
     let count = 5000;
     // Durability is not under test, so skip fsync.
-    let mut node = Node::start_with(
-        Path::new("mail"),
-        &["durability = \"relaxed\"\n".into(), String::new(), String::new()],
-    );
-    node.stop();
+    let mut node = Node::prepare().with_mail("durability = \"relaxed\"");
     node.set_users((0..count).map(|at| format!("u{at}@example.org:{{PLAIN}}pw\n")).collect::<String>());
     node.start_again_with_few_files();
     assert!(node.log().contains("the limit of 1024 open files allows"));
@@ -158,8 +151,7 @@ fn a_root_only_key_is_served_and_a_renewed_key_is_loaded_once_readable() {
 
 #[test]
 fn an_imap_line_up_to_a_raised_limit_is_answered_and_a_longer_one_is_refused() {
-    let limits = "[limits]\nimap_line = \"1MiB\"\n".to_owned();
-    let node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), limits]);
+    let node = Node::prepare().with_sections("[limits]\nimap_line = \"1MiB\"").started();
     let mut client = node.connect("imap");
     client.request(&format!("a LOGIN {ADA} secret"), "a OK");
     client.request("b SELECT INBOX", "b OK");

@@ -3,7 +3,6 @@
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::time::Duration;
 
 use testkit::socket::Endpoint;
@@ -46,8 +45,7 @@ fn wait_until_matches(client: &mut Session, keys: &str, numbers: &str) {
 
 #[test]
 fn a_client_that_keeps_talking_is_disconnected_at_the_login_timeout() {
-    let limits = "[limits]\nlogin_timeout = \"2s\"\n".to_owned();
-    let node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), limits]);
+    let node = Node::prepare().with_sections("[limits]\nlogin_timeout = \"2s\"").started();
     for (protocol, chatter) in [("imap", "x"), ("pop3", "CAPA\r\n"), ("managesieve", "NOOP\r\n")] {
         let mut client = UnixStream::connect(node.path("run").join(protocol)).unwrap();
         client.set_read_timeout(Some(Duration::from_millis(100))).unwrap();

@@ -4,16 +4,22 @@ use testkit::socket::Endpoint;
 
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::fixtures::old_server::{Session, between, number_after};
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 
 const ALAN: &str = "alan@example.org";
 const LOVELACE: &str = "lovelace@example.org";
 const PLANS: &str = "shared/grace@example.org/Plans";
 const DATE: &str = "01-Jan-2026 00:00:00 +0000";
 
-fn enable(node: &mut Node) {
+fn start() -> Node {
+    let node = Node::prepare();
+    enable(&node);
+    node.started()
+}
+
+fn enable(node: &Node) {
     node.set_users([ADA, GRACE, ALAN, LOVELACE].map(|user| format!("{user}:{{PLAIN}}secret\n")).concat());
-    node.restart_adding("[acl]\nprivate_seen = true");
+    node.add_sections("[acl]\nprivate_seen = true");
 }
 
 fn login(node: &Node, user: &str) -> Session {
@@ -54,8 +60,7 @@ fn unseen(node: &Node, user: &str) -> Option<String> {
 
 #[test]
 fn each_user_has_their_own_flag_and_shares_the_others() {
-    let mut node = Node::start();
-    enable(&mut node);
+    let mut node = start();
     share_plans(&node);
 
     let mut ada = login(&node, ADA);
@@ -98,8 +103,7 @@ fn each_user_has_their_own_flag_and_shares_the_others() {
 
 #[test]
 fn a_message_that_a_guest_adds_is_seen_only_by_that_guest() {
-    let mut node = Node::start();
-    enable(&mut node);
+    let node = start();
     share_plans(&node);
 
     let mut ada = login(&node, ADA);
@@ -123,8 +127,7 @@ fn a_message_that_a_guest_adds_is_seen_only_by_that_guest() {
 
 #[test]
 fn flags_follow_a_rename_survive_a_restore_and_never_reach_the_next_user_of_a_name() {
-    let mut node = Node::start();
-    enable(&mut node);
+    let mut node = start();
     node.write("run/backup/.keep", "");
     node.take_ownership("run/backup");
     node.restart_adding("[backup]\nto = \"run/backup\"");
@@ -156,10 +159,10 @@ fn flags_follow_a_rename_survive_a_restore_and_never_reach_the_next_user_of_a_na
 
 #[test]
 fn two_users_read_at_two_sites_through_a_link_cut() {
-    let Pair { mut a, mut b, _pki } = pair([("", ""); 2]);
-    enable(&mut a);
-    enable(&mut b);
-    a.wait_for_peers(true);
+    let Pair { mut a, mut b, _pki } = prepared_pair([("", ""); 2]);
+    enable(&a);
+    enable(&b);
+    start_sites([&mut a, &mut b]);
     share_plans(&a);
     let agree = |user, expected: &str| {
         for site in [&a, &b] {

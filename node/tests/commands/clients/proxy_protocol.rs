@@ -10,12 +10,12 @@ use crate::fixtures::pair::{addresses, pki};
 const HAPROXY: &str = "/usr/sbin/haproxy";
 
 fn node(imap: SocketAddr, imaps: SocketAddr) -> Node {
-    let mut node = Node::start();
+    let node = Node::prepare();
     node.edit_config("[auth]\n", "[auth]\nfailure_delay = \"0s\"\ntrusted_networks = [\"127.0.0.1\"]\n");
     let listener =
         |name, address| format!("{name} = [{{ address = \"{address}\", proxy_protocol = true }}]\n");
-    node.restart_with("imap = [\"unix:run/imap\"]\n", &(listener("imap", imap) + &listener("imaps", imaps)));
-    node
+    node.with_edit("imap = [\"unix:run/imap\"]\n", &(listener("imap", imap) + &listener("imaps", imaps)))
+        .started()
 }
 
 #[test]

@@ -100,7 +100,6 @@ fn mailboxes_are_shared_among_accounts_of_different_nodes() {
 #[test]
 fn a_shared_mailbox_is_one_at_both_sites() {
     let sites = pair([("", ""), ("", "")]);
-    sites.a.wait_for_peers(true);
     let mut grace = grace(&sites.a);
     grace.request("CREATE Plans");
     grace.append("Plans", "", "01-Jan-2026 00:00:00 +0000", "Subject: plan\r\n\r\nof grace\r\n");

@@ -94,7 +94,6 @@ fn a_site_that_has_not_heard_of_a_rename_restricts_the_renamed_user() {
     let Pair { a, b, _pki } = pair([("", ""); 2]);
     for site in [&a, &b] {
         add_users(site);
-        site.wait_for_peers(true);
     }
     let mut at_a = login(&a, GRACE);
     at_a.request("SETACL INBOX ada lr");

@@ -5,7 +5,7 @@ use testkit::socket::Endpoint;
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::old_server::Session;
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 
 const ALAN: &str = "alan@example.org";
 const HOPPER: &str = "hopper@example.org";
@@ -100,10 +100,10 @@ fn shares_are_listed_and_filled_through_other_nodes() {
 
 #[test]
 fn sieve_files_into_a_shared_mailbox_only_with_the_right() {
-    let mut node = Node::start();
+    let node = Node::prepare();
     add_users(&node);
     let keys = testkit::storage::encryption_keys(&node.path("site"), testkit::storage::P256);
-    node.restart_with("[listen]", &format!("{keys}\n[listen]"));
+    let node = node.with_mail(&keys).started();
     let mut grace = login(&node, GRACE);
     let mut ada = login(&node, ADA);
     grace.request("CREATE Plans");
@@ -156,9 +156,9 @@ fn notify_sends_the_status_of_a_shared_mailbox_before_its_ok() {
 
 #[test]
 fn a_shared_inbox_can_have_the_name_of_its_account() {
-    let mut node = Node::start();
+    let node = Node::prepare();
     add_users(&node);
-    node.restart_adding("[acl]\nexplicit_inbox = false");
+    let node = node.with_sections("[acl]\nexplicit_inbox = false").started();
     node.deliver_to(GRACE, "first");
     login(&node, GRACE).request(&format!("SETACL INBOX {ADA} lrk"));
 
@@ -177,14 +177,14 @@ fn a_shared_inbox_can_have_the_name_of_its_account() {
 
 #[test]
 fn a_public_namespace_is_one_at_both_sites_and_is_no_user() {
-    let Pair { mut a, mut b, _pki } = pair([("", ""); 2]);
+    let Pair { mut a, mut b, _pki } = prepared_pair([("", ""); 2]);
     let settings =
         "[acl]\nenabled = false\n[quota]\nmessages = 1\n[[mail.mailbox]]\nname = \"Trash\"\ncreate = true\n";
-    for site in [&mut a, &mut b] {
+    for site in [&a, &b] {
         add_users(site);
-        site.restart_adding(&format!("{settings}{PUBLIC}rights = \"lr\""));
+        site.add_sections(&format!("{settings}{PUBLIC}rights = \"lr\""));
     }
-    a.wait_for_peers(true);
+    start_sites([&mut a, &mut b]);
 
     let mut ada = login(&a, ADA);
     assert!(ada.request("NAMESPACE").contains(r#"NIL (("Public/" "/"))"#));

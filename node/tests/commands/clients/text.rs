@@ -1,7 +1,5 @@
 //! Charsets, sloppy MIME, collation and Sieve as a client sees them, and the cost of large messages.
 
-use std::path::Path;
-
 use crate::fixtures::node::{ADA, Node, SocketClient};
 use crate::mta::Mta;
 
@@ -252,7 +250,7 @@ fn a_script_whose_comment_ends_with_cr_alone_is_refused() {
 fn sent_by(commands: &str, subjects: &[&str]) -> Vec<(String, String)> {
     let mta = Mta::start();
     let submission = format!("[sieve]\nsubmission = \"{}\"\n", mta.address);
-    let node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), submission]);
+    let node = Node::prepare().with_sections(&submission).started();
     put(&node, commands).unwrap();
     for subject in subjects {
         deliver(&node, &format!("To: {ADA}\r\nSubject: {subject}\r\n\r\nhello"));

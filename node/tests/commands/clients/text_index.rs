@@ -19,7 +19,7 @@ use crate::fixtures::old_server::Session;
 const SYLLABLES: &str = "an ber Con DE fix gra 42 ö É e\u{301} ß ﬁ İ при Вет 東 京 会議 が 한 글 Ａ 🙂 . - @";
 
 fn start(search: &str) -> Node {
-    Node::start_with(Path::new("mail"), &[String::new(), String::new(), format!("[search]\n{search}\n")])
+    Node::prepare().with_sections(&format!("[search]\n{search}")).started()
 }
 
 fn session(node: &Node) -> Session {

@@ -9,7 +9,7 @@ use testkit::socket::Endpoint;
 use crate::fixtures::clock::FakeWallClock;
 use crate::fixtures::node::{ADA, Node, eventually};
 use crate::fixtures::old_server::{Session, between, number_after};
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 
 const FLAGGED: &str =
     "[[mail.virtual]]\nname = \"Flagged\"\nmailboxes = [\"*\", \"-Trash\"]\nsearch = \"FLAGGED\"";
@@ -40,8 +40,8 @@ fn fetch(client: &mut Session, modifier: &str) -> BTreeMap<u32, (u32, String)> {
 
 #[test]
 fn a_client_that_resynchronizes_by_mod_sequence_misses_nothing() {
-    let (mut node, mut rng) = (Node::start(), StdRng::seed_from_u64(testkit::seed(7)));
-    node.restart_adding(FLAGGED);
+    let mut rng = StdRng::seed_from_u64(testkit::seed(7));
+    let mut node = Node::prepare().with_sections(FLAGGED).started();
     session(&node).request("CREATE Work");
     let (mut names, mut cache, mut ever, mut modseq, mut validity) =
         (["Work", "Trash"], BTreeMap::new(), BTreeMap::new(), "1".to_owned(), None);
@@ -97,9 +97,10 @@ fn a_client_that_resynchronizes_by_mod_sequence_misses_nothing() {
 
 #[test]
 fn another_site_another_definition_and_a_damaged_map_each_have_their_own_uidvalidity() {
-    let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.restart_adding(FLAGGED);
-    b.restart_adding(FLAGGED);
+    let Pair { mut a, mut b, _pki } = prepared_pair([("", ""), ("", "")]);
+    a.add_sections(FLAGGED);
+    b.add_sections(FLAGGED);
+    start_sites([&mut a, &mut b]);
     append(&mut session(&a), "INBOX", 1);
     let validity = |node: &Node| {
         eventually("the message", || {
@@ -122,8 +123,7 @@ fn another_site_another_definition_and_a_damaged_map_each_have_their_own_uidvali
 
 #[test]
 fn all_mail_is_the_same_after_a_restart_and_follows_changes_made_while_it_was_not_loaded() {
-    let mut node = Node::start();
-    node.restart_adding("[[mail.virtual]]\nname = \"All\"");
+    let mut node = Node::prepare().with_sections("[[mail.virtual]]\nname = \"All\"").started();
     let mut client = session(&node);
     client.request("CREATE Work");
     (0..150).for_each(|subject| append(&mut client, ["INBOX", "Work"][subject as usize % 2], subject));
@@ -156,10 +156,9 @@ fn all_mail_is_the_same_after_a_restart_and_follows_changes_made_while_it_was_no
 #[test]
 fn the_first_use_succeeds_while_mail_arrives() {
     const MAILBOXES: usize = 20;
-    let mut node = Node::start();
     let sections: Vec<_> =
         (0..MAILBOXES).map(|number| FLAGGED.replace("Flagged", &format!("V{number}"))).collect();
-    node.restart_adding(&sections.join("\n"));
+    let node = Node::prepare().with_sections(&sections.join("\n")).started();
 
     let mut writer = session(&node);
     let mut reader = session(&node);
@@ -177,8 +176,7 @@ fn the_first_use_succeeds_while_mail_arrives() {
 
 #[test]
 fn messages_age_into_and_out_of_a_search_without_changing() {
-    let mut node = Node::start();
-    node.restart_adding(
+    let mut node = Node::prepare().with_sections(
         "[[mail.virtual]]\nname = \"Aging\"\nmailboxes = [\"INBOX\"]\nsearch = \"OLDER 3600 YOUNGER 10800\"",
     );
     let Some(clock) = FakeWallClock::attach(&mut node) else { return };
@@ -198,8 +196,7 @@ fn messages_age_into_and_out_of_a_search_without_changing() {
 
 #[test]
 fn a_message_that_no_longer_matches_leaves_at_an_expunge_and_stays_in_its_mailbox() {
-    let mut node = Node::start();
-    node.restart_adding(FLAGGED);
+    let node = Node::prepare().with_sections(FLAGGED).started();
     let mut client = session(&node);
     append(&mut client, "INBOX", 1);
     client.request("SELECT Flagged");
@@ -211,8 +208,7 @@ fn a_message_that_no_longer_matches_leaves_at_an_expunge_and_stays_in_its_mailbo
 
 #[test]
 fn clients_learn_where_a_message_is_stored() {
-    let mut node = Node::start();
-    node.restart_adding(FLAGGED);
+    let node = Node::prepare().with_sections(FLAGGED).started();
     let mut client = session(&node);
     client.request("CREATE \"Old B&APw-ro\"");
     for (mailbox, subject) in [("INBOX", 1), ("INBOX", 2), ("\"Old B&APw-ro\"", 3)] {

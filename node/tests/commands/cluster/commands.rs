@@ -134,8 +134,7 @@ fn with_a_leader_that_is_not_the_owner() -> (Nodes, String, usize, usize) {
     let mut nodes = Nodes::prepare(3, 3, 1);
     let lease = |of: Duration| format!("lease = \"{}s\"", of.as_secs());
     (1..=3).for_each(|id| nodes.edit(id, &lease(LEASE), &lease(LONG_LEASE)));
-    (1..=3).for_each(|id| nodes.launch(id));
-    (1..=3).for_each(|id| nodes.wait_ready(id));
+    nodes.start_all();
     let ada = user(0);
     nodes.save(1, &ada, MESSAGE);
     let owner = nodes.owner(1, &ada);
@@ -246,7 +245,8 @@ fn bucket_counts(nodes: &Nodes, id: usize, live: usize) -> Vec<u64> {
 
 #[test]
 fn buckets_are_spread_at_the_start_and_after_a_crash() {
-    let mut nodes = Nodes::start(1);
+    let mut nodes = Nodes::prepare(3, 3, 1);
+    nodes.start_unsettled();
     let owned = bucket_counts(&nodes, 1, 3);
     assert!(owned.iter().all(|buckets| *buckets > 20_000), "{owned:?}");
     let metrics = nodes.http_get(1, "/metrics");
@@ -278,8 +278,7 @@ fn buckets_are_spread_at_the_start_and_after_a_crash() {
 fn a_node_with_a_higher_weight_owns_more_buckets() {
     let mut nodes = Nodes::prepare(3, 3, 1);
     nodes.edit(2, "[node]\n", "[node]\nweight = 300\n");
-    (1..=3).for_each(|id| nodes.launch(id));
-    (1..=3).for_each(|id| nodes.wait_ready(id));
+    nodes.start_unsettled();
     // Node 2 gets its share at once, or by rebalancing if the other nodes started before it.
     eventually("node 2 owns more", || {
         let owned = bucket_counts(&nodes, 1, 3);

@@ -111,8 +111,7 @@ fn a_new_owner_loads_only_part_of_a_large_index_to_select_a_mailbox() {
     const THOUSANDS: usize = 10;
     let (mut nodes, ada) = (Nodes::prepare(3, 3, 1), user(0));
     (1..=3).for_each(|id| nodes.edit(id, "[mail]\n", "[mail]\nformat = \"mdbox\"\n"));
-    (1..=3).for_each(|id| nodes.launch(id));
-    (1..=3).for_each(|id| nodes.wait_ready(id));
+    nodes.start_all();
     nodes.save(1, &ada, "Subject: first\r\n\r\n");
     let owner = nodes.owner(1, &ada);
     let mut client = nodes.connect(owner, "imap").unwrap();

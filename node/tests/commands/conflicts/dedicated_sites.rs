@@ -110,7 +110,6 @@ fn row_32_one_different_message_at_the_same_uid_with_equal_counts_is_found_and_n
 fn row_35_mail_accepted_at_both_sites_is_kept_even_if_the_total_exceeds_the_quota() {
     let quota = "[quota]\nstorage = \"1M\"\n";
     let Pair { a, b, _pki } = pair([(quota, ""), (quota, "")]);
-    a.wait_for_peers(true);
     b.roost(&["replication", "pause", "a"]).ok();
     a.wait_for_peers(false);
     let large = |subject: &str| format!("Subject: {subject}\r\n\r\n{}", "0123456789abcd\r\n".repeat(40_000));
@@ -142,7 +141,6 @@ fn row_35_mail_accepted_at_both_sites_is_kept_even_if_the_total_exceeds_the_quot
 #[test]
 fn row_39_concurrent_moves_of_the_uid_home_converge_on_one_site() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "before").starts_with("250 "));
     let mut sightings = ObservedUids::default();
     converge(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(1));
@@ -174,7 +172,6 @@ fn row_39_concurrent_moves_of_the_uid_home_converge_on_one_site() {
 #[test]
 fn row_40_mail_for_a_user_missing_at_the_peer_is_accepted_and_reported_until_both_agree() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     let users = std::fs::read_to_string(a.path("users")).unwrap();
     let others = users.lines().filter(|line| !line.starts_with(ADA));
     let others: String = others.map(|line| format!("{line}\n")).collect();
@@ -216,7 +213,6 @@ fn row_42_three_partitioned_sites_converge_for_clients_that_visited_each() {
     let (sites, _pki) = three_sites();
     let [a, b, c] = sites.each_ref();
     let all = [a, b, c];
-    all.iter().for_each(|site| site.wait_for_peers(true));
     let mut sightings = ObservedUids::default();
     for subject in ["one", "two", "three", "four"] {
         assert!(a.deliver_to(ADA, subject).starts_with("250 "));

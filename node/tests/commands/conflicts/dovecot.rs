@@ -48,7 +48,6 @@ fn every_listed_case_names_an_existing_test() {
 #[test]
 fn keywords_and_save_dates_are_restored_at_a_site_that_lost_them_and_by_dsync() {
     let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     let mut client = Session::login(&a.imap());
     client.append("INBOX", "$Forwarded work", DATE, &letter(1));
     client.append("INBOX", "old", DATE, &letter(2));

@@ -36,11 +36,6 @@ fn run_rows(rows: &[&'static Row]) -> BTreeMap<&'static str, Vec<String>> {
     let users: String = users.map(|user| format!("{user}:{{PLAIN}}secret::::::\n")).collect();
     for site in sites {
         std::fs::write(site.path("users"), &users).unwrap();
-        site.wait_for_peers(true);
-        // Until then, a login is deferred if the peer is slow to say what it has.
-        eventually("the new site knows that it lacks nothing", || {
-            (!site.path("mail/.roost/refilling").exists()).then_some(())
-        });
     }
     let mut error: BTreeMap<_, _> = rows.iter().map(|row| (row.name, Vec::new())).collect();
 

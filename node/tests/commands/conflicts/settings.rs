@@ -8,13 +8,6 @@ use crate::fixtures::node::{ADA, Node, eventually};
 use crate::fixtures::old_server::Session;
 use crate::fixtures::pair::{Pair, pair};
 
-/// Starts two sites and waits until they are connected.
-fn connected_pair() -> Pair {
-    let pair = pair([("", ""), ("", "")]);
-    pair.a.wait_for_peers(true);
-    pair
-}
-
 fn partition(Pair { a, b, .. }: &Pair) {
     b.roost(&["replication", "pause", "a"]).ok();
     a.wait_for_peers(false);
@@ -57,7 +50,7 @@ fn both_report(pair: &Pair, wanted: &[u64]) {
 
 #[test]
 fn row_33_concurrent_acl_changes_leave_the_intersection_of_the_rights() {
-    let pair = connected_pair();
+    let pair = pair([("", ""); 2]);
     // The ACL without the owner's entry, which is listed first.
     let others = |site: &Node| {
         let output = imap(site).request("GETACL INBOX");
@@ -92,7 +85,7 @@ fn row_33_concurrent_acl_changes_leave_the_intersection_of_the_rights() {
 
 #[test]
 fn row_34_the_later_metadata_value_wins() {
-    let pair = connected_pair();
+    let pair = pair([("", ""); 2]);
     let comment = |site: &Node| {
         let answer = imap(site).request("GETMETADATA INBOX (/private/comment /private/color)");
         let line = answer.lines().find(|line| line.starts_with("* METADATA")).unwrap().to_owned();
@@ -114,7 +107,7 @@ fn row_34_the_later_metadata_value_wins() {
 
 #[test]
 fn row_36_the_later_script_edit_wins_and_the_other_is_kept_as_a_copy() {
-    let pair = connected_pair();
+    let pair = pair([("", ""); 2]);
     scripts(&pair.a).put("s", "keep;");
     scripts(&pair.a).request_ok("SETACTIVE \"s\"");
     both_show(&pair, vec!["s ACTIVE".to_owned()], |site| scripts(site).list());
@@ -140,7 +133,7 @@ fn row_36_the_later_script_edit_wins_and_the_other_is_kept_as_a_copy() {
 
 #[test]
 fn row_37_a_script_that_one_site_edits_survives_its_deletion_at_the_other() {
-    let pair = connected_pair();
+    let pair = pair([("", ""); 2]);
     scripts(&pair.a).put("s", "keep;");
     both_show(&pair, vec!["s".to_owned()], |site| scripts(site).list());
     partition(&pair);
@@ -160,7 +153,7 @@ fn row_37_a_script_that_one_site_edits_survives_its_deletion_at_the_other() {
 
 #[test]
 fn row_38_the_later_activation_wins_and_a_missing_active_script_is_reported() {
-    let pair = connected_pair();
+    let pair = pair([("", ""); 2]);
     for name in ["s", "t"] {
         scripts(&pair.a).put(name, "keep;");
     }

@@ -1,8 +1,6 @@
 //! Sieve scripts installed with `roost sieve put`: replication to a peer site, error logging and crash
 //! recovery.
 
-use std::path::Path;
-
 use crate::fixtures::node::{ADA, Node, SocketClient, eventually};
 use crate::fixtures::pair::pair;
 use crate::mta::Mta;
@@ -20,7 +18,6 @@ fn nonempty_mailboxes(node: &Node) -> Vec<String> {
 #[test]
 fn a_script_put_at_one_site_filters_at_the_other() {
     let pair = pair([("", ""), ("", "")]);
-    pair.a.wait_for_peers(true);
     put(
         &pair.a,
         "require [\"fileinto\", \"mailbox\"]; if header \"subject\" \"Q1\" { fileinto :create \"Lists\"; }",
@@ -44,7 +41,6 @@ fn a_script_put_at_one_site_filters_at_the_other() {
 #[test]
 fn a_script_of_200_kilobytes_is_active_at_the_other_site_octet_for_octet() {
     let pair = pair([("", ""), ("", "")]);
-    pair.a.wait_for_peers(true);
     let mut script = "require [\"fileinto\", \"mailbox\"];\r\n".to_owned();
     for number in 0.. {
         if script.len() > 200 << 10 {
@@ -94,7 +90,7 @@ fn a_script_error_is_logged_once_with_user_and_line() {
 fn a_retry_after_a_crash_during_redirect_is_not_treated_as_a_duplicate() {
     let mta = Mta::start();
     let submission = format!("[sieve]\nsubmission = \"{}\"\n", mta.address);
-    let mut node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), submission]);
+    let mut node = Node::prepare().with_sections(&submission).started();
     put(
         &node,
         "require [\"duplicate\", \"vacation\"]; if duplicate { discard; stop; } redirect \"x@example.net\"; vacation \"Away\";",

@@ -1,7 +1,5 @@
 //! LMTP as an MTA uses it: addresses in any spelling, the added header fields, retries and the log.
 
-use std::path::Path;
-
 use testkit::socket::Endpoint;
 
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
@@ -12,7 +10,7 @@ use crate::mta::Mta;
 const SENDER: &str = "shop@example.com";
 
 fn node_with(config: &str) -> Node {
-    Node::start_with(Path::new("mail"), &[String::new(), String::new(), config.to_owned()])
+    Node::prepare().with_sections(config).started()
 }
 
 fn put(node: &Node, script: &str) {
@@ -135,7 +133,6 @@ fn a_retry_is_stored_once_whatever_its_other_recipients_are() {
 #[test]
 fn a_retry_at_a_site_that_has_not_heard_of_the_first_attempt_is_shown_once() {
     let pair = pair([("", ""), ("", "")]);
-    pair.a.wait_for_peers(true);
     deliver(&pair.a, SENDER, &[ADA], &message("first"));
     eventually("the account is at both sites", || (pair.b.inbox_count(ADA) == 1).then_some(()));
     pair.b.roost(&["replication", "pause", "a"]).ok();

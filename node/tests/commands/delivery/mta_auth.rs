@@ -1,14 +1,12 @@
 //! The SASL socket, at which MTAs check passwords using Dovecot's authentication protocol.
 
-use std::path::Path;
 use std::process::Command;
 
 use crate::fixtures::node::{ADA, CliOutput, Node, has_root};
 use crate::fixtures::old_server::has_tool;
 
 fn node() -> Node {
-    let listen = "sasl = [\"unix:run/sasl\"]\n".to_owned();
-    Node::start_with(Path::new("mail"), &[String::new(), listen, String::new()])
+    Node::prepare().with_listen("sasl = [\"unix:run/sasl\"]").started()
 }
 
 #[test]

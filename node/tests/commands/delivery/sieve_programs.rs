@@ -4,7 +4,7 @@ use testkit::socket::Endpoint;
 
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::fixtures::old_server::Session;
-use crate::fixtures::pair::pair;
+use crate::fixtures::pair::{prepared_pair, start_sites};
 use crate::mta::Mta;
 use crate::user_databases::deliver;
 
@@ -21,12 +21,11 @@ fn session(node: &Node) -> Session {
 
 #[test]
 fn programs_run_once_without_a_shell_and_cannot_lose_a_message() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     node.edit_config(
         "[log]",
         &format!("{DIRECTORIES}before = \"optional:rules\"\n[lmtp]\ncreate_mailboxes = true\n[log]"),
     );
-    node.stop();
     node.start_again_with_env(&[("SECRET", "leaked")]);
     for (name, text) in [
         ("record", RECORD),
@@ -59,7 +58,8 @@ fn programs_run_once_without_a_shell_and_cannot_lose_a_message() {
 
 #[test]
 fn directories_per_user_files_and_the_default_script_run_in_order() {
-    let (mut node, mta) = (Node::start(), Mta::start());
+    let node = Node::prepare();
+    let mta = Mta::start();
     for (file, to) in [
         ("all/20.sieve", "b"),
         ("all/10.sieve", "a"),
@@ -69,11 +69,12 @@ fn directories_per_user_files_and_the_default_script_run_in_order() {
     ] {
         node.write(file, &format!("require \"copy\"; redirect :copy \"{to}@example.net\";"));
     }
-    node.restart_adding(&format!(
+    let sections = format!(
         "[sieve]\nbefore = [\"all\", \"own/%n.sieve\"]\ndefault = \"default\"\nsubmission = \"{}\"\n\
          redirect_from_recipient = true\nmax_script_size = \"1K\"",
         mta.address
-    ));
+    );
+    let mut node = node.with_sections(&sections).started();
     let send = |node: &Node, user| {
         let before = mta.sent().len();
         node.roost_with(&["deliver", "-d", user, "-f", "x@example.net"], b"Subject: one\n\nhello\n").ok();
@@ -95,8 +96,8 @@ fn directories_per_user_files_and_the_default_script_run_in_order() {
 
 #[test]
 fn a_move_is_learned_once_and_not_at_the_other_site() {
-    let mut sites = pair([("", ""); 2]);
-    for node in [&mut sites.a, &mut sites.b] {
+    let mut sites = prepared_pair([("", ""); 2]);
+    for node in [&sites.a, &sites.b] {
         node.write("bin/record", RECORD);
         node.write("spam", &format!(r#"{REQUIRE} pipe :copy "record" "spam";"#));
         node.write(
@@ -105,9 +106,9 @@ fn a_move_is_learned_once_and_not_at_the_other_site() {
                 r#"{REQUIRE} if not environment "imap.mailbox" "Trash" {{ execute :pipe "record" "ham"; }}"#
             ),
         );
-        node.restart_adding(&format!("{DIRECTORIES}imap = [{{ mailbox = \"Junk\", before = \"spam\" }}, {{ from = \"Junk\", before = \"ham\" }}]"));
+        node.add_sections(&format!("{DIRECTORIES}imap = [{{ mailbox = \"Junk\", before = \"spam\" }}, {{ from = \"Junk\", before = \"ham\" }}]"));
     }
-    sites.a.wait_for_peers(true);
+    start_sites([&mut sites.a, &mut sites.b]);
     sites.a.roost(&["mailbox", "create", ADA, "Junk", "Trash"]).ok();
     assert_eq!(["one", "two"].map(|id| deliver(&sites.a, ADA, id)), [250; 2]);
     eventually("the mail is replicated", || (sites.b.inbox_count(ADA) == 2).then_some(()));
@@ -130,8 +131,7 @@ fn a_move_is_learned_once_and_not_at_the_other_site() {
 
 #[test]
 fn a_users_script_acts_on_imap_events() {
-    let mut node = Node::start();
-    node.restart_adding("[sieve]\nimap_url = \"sieve://example.org\"");
+    let node = Node::prepare().with_sections("[sieve]\nimap_url = \"sieve://example.org\"").started();
     let script = r#"require ["imapsieve", "environment", "imap4flags", "fileinto", "mailbox", "mboxmetadata"];
         if environment "imap.cause" "APPEND" { addflag "new"; }
         if environment "imap.changedflags" "lost" { fileinto "Missing"; }

@@ -67,8 +67,9 @@ impl Installation {
         if !has_root() || !has_tool(&format!("{}/lib/dovecot/managesieve", usr(is_2_4))) {
             return None;
         }
-        let (mut node, [imap, imaps, sieve], pki) = (Node::start(), addresses(), pki(&["a"]));
-        node.stop();
+        let node = Node::prepare();
+        let [imap, imaps, sieve] = addresses();
+        let pki = pki(&["a"]);
         ["a-1.pem", "a-1.key"]
             .iter()
             .for_each(|name| _ = std::fs::copy(pki.path().join(name), node.path(name)).unwrap());

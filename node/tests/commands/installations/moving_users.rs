@@ -40,10 +40,10 @@ fn a_user_moves_behind_dovecots_proxy_goes_back_and_moves_again() {
     append(&front, GRACE, 1);
 
     let [imap] = addresses();
-    let mut node = Node::start();
+    let node = Node::prepare();
     node.set_users(format!("{ADA}:{{PLAIN}}secret::::{}::\n", old.path("mail/ada").display()));
     node.edit_config("unix:run/imap", &imap.to_string());
-    node.restart_with("[mail]", "[mail]\nadopt = \"manual\"");
+    let node = node.with_mail("adopt = \"manual\"").started();
 
     let store = old.path("mail/ada/mdbox");
     move_ada(&old, &node, imap.port(), &store);

@@ -4,7 +4,7 @@ use serde_json::json;
 use testkit::client::jmap::{Jmap, Response, basic};
 
 use super::{Calls, Server};
-use crate::fixtures::node::{ADA, GRACE, TIMEOUT, eventually};
+use crate::fixtures::node::{ADA, GRACE, Node, TIMEOUT, eventually};
 
 impl Server {
     fn session_for(&self, authorization: Option<&str>, fields: &str) -> Response {
@@ -40,11 +40,11 @@ fn a_request_without_the_right_password_is_refused_and_logged() {
 
 #[test]
 fn only_a_trusted_proxy_names_the_client_and_its_tls() {
-    let mut server = Server::start();
-    server.node.set_users(format!("{ADA}:{{PLAIN}}secret::::::allow_nets=192.0.2.0/24\n"));
-    server
-        .node
-        .restart_with("[auth]\n", "[auth]\nplaintext_without_tls = \"never\"\nfailure_delay = \"0s\"\n");
+    let node = Node::prepare();
+    node.set_users(format!("{ADA}:{{PLAIN}}secret::::::allow_nets=192.0.2.0/24\n"));
+    let mut server = Server::start_on(
+        node.with_edit("[auth]\n", "[auth]\nplaintext_without_tls = \"never\"\nfailure_delay = \"0s\"\n"),
+    );
     let ada = basic(ADA, "secret");
     let from =
         |address: &str| format!("X-Forwarded-For: 192.0.2.9, {address}\r\nX-Forwarded-Proto: https\r\n");

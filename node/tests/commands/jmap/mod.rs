@@ -14,7 +14,6 @@ mod storage;
 mod writing;
 
 use std::net::SocketAddr;
-use std::path::Path;
 
 use serde_json::{Value, json};
 use testkit::client::Failure;
@@ -30,19 +29,24 @@ struct Server {
 
 impl Server {
     fn start() -> Self {
-        Self::start_with(Default::default())
+        Self::start_on(Node::prepare())
     }
 
     /// With more sections at the end of the configuration.
     fn start_adding(sections: &str) -> Self {
-        Self::start_with([String::new(), String::new(), sections.to_owned()])
+        Self::start_on(Node::prepare().with_sections(sections))
     }
 
-    /// See [`Node::start_with`].
-    fn start_with([mail, listen, rest]: [String; 3]) -> Self {
+    /// Adds the listener to a prepared node, and starts it.
+    fn start_on(node: Node) -> Self {
+        let mut server = Self::prepare(node);
+        server.node.start_again();
+        server
+    }
+
+    fn prepare(node: Node) -> Self {
         let address = testkit::reserve_port();
-        let node =
-            Node::start_with(Path::new("mail"), &[mail, format!("{listen}jmap = [\"{address}\"]\n"), rest]);
+        let node = node.with_listen(&format!("jmap = [\"{address}\"]"));
         Self { node, address }
     }
 

@@ -13,7 +13,7 @@ use testkit::client::jmap_cache::JmapCache;
 
 use super::{Calls, Server, text};
 use crate::fixtures::node::{ADA, TIMEOUT, eventually};
-use crate::fixtures::pair::{addresses, pki, site_config};
+use crate::fixtures::pair::{addresses, pki, prepared_site, start_sites};
 use crate::setup::demo::Demo;
 
 const MAILBOXES: [&str; 4] = ["INBOX", "One", "Two", "Top/Below"];
@@ -28,8 +28,8 @@ impl Sites {
     fn without_logs() -> Self {
         let pki = pki(&["a", "b"]);
         let addresses = addresses::<2>();
-        let all = [0, 1].map(|own| Server::start_with(site_config(pki.path(), own, &addresses, ("", ""))));
-        all.iter().for_each(|site| site.node.wait_for_peers(true));
+        let mut all = [0, 1].map(|own| Server::prepare(prepared_site(pki.path(), own, &addresses, ("", ""))));
+        start_sites(all.each_mut().map(|site| &mut site.node));
         Self { all, _pki: pki }
     }
 

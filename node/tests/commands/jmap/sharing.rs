@@ -5,7 +5,7 @@ use testkit::client::jmap::{Jmap, strings};
 
 use super::roaming::until_served;
 use super::{Calls, Server, text};
-use crate::fixtures::node::{ADA, GRACE, TIMEOUT, eventually, run};
+use crate::fixtures::node::{ADA, GRACE, Node, TIMEOUT, eventually, run};
 use crate::setup::demo::Demo;
 
 /// Grace, whose calls go to Ada's account.
@@ -211,9 +211,9 @@ fn a_guests_client_learns_of_a_subscription_by_imap_and_keeps_its_emails() {
 
 #[test]
 fn a_guests_subscription_survives_the_guests_restore_and_the_owners_rename() {
-    let mut server = Server::start();
-    let backups = server.node.path("run/backups");
-    server.node.restart_adding(&format!("[backup]\nto = {backups:?}"));
+    let node = Node::prepare();
+    let backups = node.path("run/backups");
+    let server = Server::start_on(node.with_sections(&format!("[backup]\nto = {backups:?}")));
     let mut ada = server.ada();
     let id = ada.import("Subject: a\n\nx\n", 1);
     // An entry for Grace alone would end with her deletion.

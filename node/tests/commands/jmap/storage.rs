@@ -8,16 +8,15 @@ use testkit::databases::DatabaseProcess;
 use testkit::storage::{P256, RequestCounter, bucket_keys, encryption_keys};
 
 use super::{Calls, Server, WITH_ATTACHMENT};
-use crate::fixtures::node::{ADA, GRACE, TIMEOUT, eventually};
+use crate::fixtures::node::{ADA, GRACE, Node, TIMEOUT, eventually};
 
 #[test]
 fn each_store_serves_encrypted_mail_and_uploads_after_a_restart() {
     for format in ["maildir", "mdbox", "sdbox"] {
-        let mut server = Server::start();
-        let keys = encryption_keys(&server.node.path("keys"), P256);
-        server.node.restart_with(
-            "[mail]\n",
-            &format!("[mail]\nformat = \"{format}\"\ncompression = \"zstd\"\n{keys}\n"),
+        let node = Node::prepare();
+        let keys = encryption_keys(&node.path("keys"), P256);
+        let mut server = Server::start_on(
+            node.with_mail(&format!("format = \"{format}\"\ncompression = \"zstd\"\n{keys}\n")),
         );
         let mut ada = server.ada();
         let id = ada.import(WITH_ATTACHMENT, 1);
@@ -64,9 +63,9 @@ fn an_existing_maildir_is_served_and_gets_no_jmap_files_before_its_first_request
 
 #[test]
 fn a_restored_account_has_its_ids_and_settings_and_refuses_the_states_that_it_lost() {
-    let mut server = Server::start();
-    let backups = server.node.path("run/backups");
-    server.node.restart_adding(&format!("[backup]\nto = {backups:?}"));
+    let node = Node::prepare();
+    let backups = node.path("run/backups");
+    let server = Server::start_on(node.with_sections(&format!("[backup]\nto = {backups:?}")));
     let mut ada = server.ada();
     let saved = ada.import("Subject: saved\n\nx\n", 1);
     assert_eq!(ada.update("Identity", "primary", json!({ "name": "Ada" })), "");
@@ -94,12 +93,11 @@ fn a_restored_account_has_its_ids_and_settings_and_refuses_the_states_that_it_lo
 fn objects_are_listed_without_downloads_and_an_outage_is_not_taken_for_missing_mail() {
     let Some(mut minio) = DatabaseProcess::minio(false) else { return };
     let counter = RequestCounter::start(minio.port, Duration::ZERO);
-    let mut server = Server::start();
+    let node = Node::prepare();
     let bucket = bucket_keys(counter.address);
-    let keys = encryption_keys(&server.node.path("keys"), P256);
-    server.node.restart_with(
-        "[mail]\n",
-        &format!("[mail]\n{bucket}format = \"objects\"\nobjects.cache = \"0\"\n{keys}\n"),
+    let keys = encryption_keys(&node.path("keys"), P256);
+    let mut server = Server::start_on(
+        node.with_mail(&format!("{bucket}format = \"objects\"\nobjects.cache = \"0\"\n{keys}\n")),
     );
 
     let mut ada = server.ada();

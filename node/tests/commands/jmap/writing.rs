@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Calls, Server, text};
-use crate::fixtures::node::ADA;
+use crate::fixtures::node::{ADA, Node};
 
 #[test]
 fn keywords_and_mailboxes_change_for_imap_at_once_and_back() {
@@ -107,11 +107,12 @@ fn if_in_state_sees_a_change_by_imap() {
 
 #[test]
 fn a_move_to_junk_runs_the_scripts_that_imap_triggers() {
-    let mut server = Server::start();
-    server.node.write("learn.sieve", "require \"imap4flags\"; addflag \"learned\";");
-    server
-        .node
-        .restart_adding("[[sieve.imap]]\nmailbox = \"Spam\"\ncauses = [\"copy\"]\nbefore = \"learn.sieve\"");
+    let node = Node::prepare();
+    node.write("learn.sieve", "require \"imap4flags\"; addflag \"learned\";");
+    let server =
+        Server::start_on(node.with_sections(
+            "[[sieve.imap]]\nmailbox = \"Spam\"\ncauses = [\"copy\"]\nbefore = \"learn.sieve\"",
+        ));
     let mut ada = server.ada();
     let id = ada.import("Subject: a\n\nx\n", 1);
     let spam = ada.create_mailbox("Spam");

@@ -104,7 +104,8 @@ fn two_sites_adopting_an_inbox_without_an_index_keep_its_uids_and_leave_a_gap() 
 fn restart(node: &mut Node, location: Option<&str>) {
     node.stop();
     let line = location.map_or_else(String::new, |location| format!("location = \"{location}\"\n"));
-    node.reconfigure_with("info", &[line, String::new(), String::new()]);
+    node.reconfigure("info", "");
+    node.add_mail_keys(&line);
     node.start_again();
 }
 

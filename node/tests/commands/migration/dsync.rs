@@ -11,7 +11,7 @@ use testkit::socket::Endpoint;
 use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, ROOST, eventually, write_file};
 use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::old_server::{Dovecot, Mailbox, Session, account, has_tool, source_url};
-use crate::fixtures::pair::{Pair, addresses, pair, pki, site_config};
+use crate::fixtures::pair::{Pair, addresses, pair, pki, prepared_site};
 
 pub(crate) const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 
@@ -408,9 +408,8 @@ fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
     // Step 6: add the second site.
     let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
     a.stop();
-    a.reconfigure_with("info", &site_config(pki.path(), 0, &addresses, ("", "")));
-    a.start_again();
-    let b = Node::start_with(Path::new("mail"), &site_config(pki.path(), 1, &addresses, ("", "")));
+    let a = a.with_site(pki.path(), 0, &addresses, ("", "")).started();
+    let b = prepared_site(pki.path(), 1, &addresses, ("", "")).started();
     let after = eventually("both sites have the same", || {
         let [here, there] = [&a, &b].map(Node::account);
         (here == there && here["INBOX"].messages.len() == 6).then_some(here)
@@ -466,7 +465,6 @@ fn mail_imported_at_one_site_replicates_and_is_not_imported_again() {
 #[test]
 fn an_account_is_compared_and_synchronized_with_a_peer_site() {
     let sites = pair([("", ""), ("", "")]);
-    sites.a.wait_for_peers(true);
     let compare = |what: &str| sites.a.roost(&["dsync", what, "--with", "b", "--json", ADA]);
     let level = compare("sync").json();
     assert_eq!((&level["same"], &level["to_send"]), (&true.into(), &0.into()), "{level}");
@@ -489,7 +487,6 @@ fn an_account_is_compared_and_synchronized_with_a_peer_site() {
 #[test]
 fn a_plan_says_what_a_sync_would_change_for_users_at_either_site() {
     let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     for number in 1..=3 {
         a.save(ADA, "INBOX", &letter(number));
     }

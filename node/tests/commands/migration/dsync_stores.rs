@@ -73,8 +73,7 @@ fn maildir_save_dates_come_from_ctime_as_in_dovecot() {
 #[test]
 fn an_account_is_imported_from_the_tree_of_a_crashed_or_running_roost() {
     for format in ["mdbox", "maildir"] {
-        let mail = [format!("format = \"{format}\"\n"), String::new(), String::new()];
-        let mut old = Node::start_with(Path::new("mail"), &mail);
+        let mut old = Node::prepare().with_mail(&format!("format = \"{format}\"")).started();
         fill(&old.imap(), "", '/');
         let (node, home, there) = (Node::start(), old.path("mail/example.org/ada"), old.account());
         // UIDs and flags must be read from the journal. The store files lack them, or have not been updated

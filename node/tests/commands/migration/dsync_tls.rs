@@ -31,7 +31,7 @@ impl TlsTestSource {
         let [imaps, imap] = addresses().map(|free| format!("{address}:{}", free.port()));
         let tls = format!("[tls]\ncertificate = \"{at}/old-1.pem\"\nkey = \"{at}/old-1.key\"\n");
         let mut node =
-            Node::start_with(Path::new("mail"), &[String::new(), format!("imaps = [\"{imaps}\"]\n"), tls]);
+            Node::prepare().with_listen(&format!("imaps = [\"{imaps}\"]")).with_sections(&tls).started();
         node.stop();
         let config = std::fs::read_to_string(node.path("roost.toml")).unwrap();
         std::fs::write(node.path("roost.toml"), config.replace("unix:run/imap", &imap)).unwrap();

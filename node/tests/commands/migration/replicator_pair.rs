@@ -8,28 +8,19 @@ use testkit::socket::Endpoint;
 use super::dsync::{DATE, fill, letter};
 use crate::fixtures::node::{ADA, GRACE, Node, eventually, run};
 use crate::fixtures::old_server::{Dovecot, Session, account};
-use crate::fixtures::pair::{Pair, addresses, pair, pki};
+use crate::fixtures::pair::{Pair, addresses, pki, prepared_pair};
 use crate::user_databases::deliver;
 
 /// Both sites get the same Maildirs, with one message for each user.
 fn start() -> Pair {
-    let mut sites = pair([("", ""); 2]);
+    let mut sites = prepared_pair([("", ""); 2]);
     for node in [&mut sites.a, &mut sites.b] {
-        node.stop();
-        node.edit_config("[mail]", "[mail]\nadopt = \"manual\"");
-    }
-
-    for node in [&mut sites.a, &mut sites.b] {
-        // The sites start afresh, because they may have opened the accounts already.
-        for lost in ["mail/.roost", "mail/example.org", "state"].map(|name| node.path(name)) {
-            if lost.exists() {
-                std::fs::remove_dir_all(lost).unwrap();
-            }
-        }
+        node.add_mail_keys("adopt = \"manual\"");
         for maildir in ["ada", "grace"].map(|user| format!("mail/example.org/{user}/Maildir")) {
             node.write(&format!("{maildir}/cur/1.old:2,S"), "Subject: old\n\n");
             node.write(&format!("{maildir}/dovecot-uidlist"), "3 V1700000000 N8\n7 :1.old\n");
         }
+        testkit::process::chown_to_server(&node.path("mail")).unwrap();
         node.take_ownership("mail");
         node.start_again();
     }

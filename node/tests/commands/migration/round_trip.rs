@@ -99,10 +99,7 @@ fn check_round_trips(version: Version, store: &Store) {
         let known = client.change_and_sync(&dovecot.imap());
         assert_clean_log(&dovecot);
         drop(dovecot);
-        let node = Node::start_with(
-            Path::new("mail"),
-            &[ROOST_SPECIAL_USE.to_owned(), String::new(), String::new()],
-        );
+        let node = Node::prepare().with_mail(ROOST_SPECIAL_USE).started();
         let node = with_store(node, &path, store.name);
         client.assert_unchanged(&node.imap(), &known, &format!("adopted {round}"));
 

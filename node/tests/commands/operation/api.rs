@@ -19,14 +19,16 @@ struct Api {
 
 impl Api {
     fn start() -> Self {
-        let (mut node, address) = (Node::start(), testkit::reserve_port());
+        let node = Node::prepare();
+        let address = testkit::reserve_port();
         node.write("token", &format!("\u{feff}{ADMIN}\r\n"));
         node.edit_config("[listen]", &format!("[listen]\nadmin_http = \"{address}\""));
         node.edit_config("[node]", "[node]\nsandbox = true");
-        node.restart_adding(&format!(
+        let sections = format!(
             "{TO_DIRECTORY}[api]\ntls = true\ntokens = [{{ name = 'panel', token = 'file:token', scope = 'admin' }}, \
              {{ name = 'watch', token = '{READER}', scope = 'read' }}]"
-        ));
+        );
+        let node = node.with_sections(&sections).started();
         Self { node, url: format!("https://{address}/api/v1") }
     }
 

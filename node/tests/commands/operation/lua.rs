@@ -14,10 +14,9 @@ fn example(number: usize) -> &'static str {
 }
 
 fn with_hooks(script: &str, more: &str) -> Node {
-    let mut node = Node::start();
+    let node = Node::prepare();
     node.write("hooks.lua", script);
-    node.restart_adding(&format!("[lua]\nscript = \"hooks.lua\"\n{more}"));
-    node
+    node.with_sections(&format!("[lua]\nscript = \"hooks.lua\"\n{more}")).started()
 }
 
 #[test]
@@ -105,10 +104,10 @@ fn a_dovecot_script_serves_as_the_user_database() {
           return auth.PASSDB_RESULT_PASSWORD_MISMATCH, ''
         end";
     for passdb in [lookup, verify] {
-        let mut node = Node::start();
+        let node = Node::prepare();
         node.write("users", &format!("{common}{passdb}"));
         node.edit_config("[auth]", "[auth]\nfailure_delay = \"0s\"");
-        node.restart_with("passwd-file", "lua");
+        let node = node.with_edit("passwd-file", "lua").started();
         assert_eq!(
             ["right", "wrong", ""].map(|password| login(&node, ADA, password) == "OK"),
             [true, false, false]

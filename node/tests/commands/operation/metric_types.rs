@@ -1,14 +1,11 @@
 //! `/metrics` exposes totals as counters and durations as histograms.
 
-use std::path::Path;
-
 use crate::fixtures::node::{ADA, Node, eventually};
 use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::old_server::Session;
 
 fn start() -> Node {
-    let listen = "admin_http = [\"127.0.0.1:0\"]\n".to_owned();
-    Node::start_with(Path::new("mail"), &[String::new(), listen, String::new()])
+    Node::prepare().with_listen("admin_http = [\"127.0.0.1:0\"]").started()
 }
 
 #[track_caller]

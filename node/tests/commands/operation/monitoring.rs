@@ -64,7 +64,9 @@ fn a_sandboxed_node_reports_certificates_and_broken_accounts_as_text() {
     if !has_tool("/usr/bin/promtool") {
         return;
     }
-    let (mut node, certbot, address) = (Node::start(), Node::start(), testkit::reserve_port());
+    let node = Node::prepare();
+    let certbot = Node::prepare();
+    let address = testkit::reserve_port();
     let renew = |version: &str, days| {
         certbot.write("archive/note", "");
         certbot.write("live/note", "");
@@ -82,11 +84,12 @@ fn a_sandboxed_node_reports_certificates_and_broken_accounts_as_text() {
     node.edit_config("[listen]", &format!("[listen]\nadmin_http = \"{address}\""));
     node.edit_config("[node]", "[node]\nsandbox = true");
     node.set_users(format!("{ADA}:{{PLAIN}}x::::/dev/null/<script>alert(1)\n"));
-    node.restart_adding(&format!(
+    let sections = format!(
         "[metrics]\ntoken = 'password'\n[tls]\ncertificate = {:?}\nkey = {:?}",
         certbot.path("live/pem"),
         certbot.path("live/key")
-    ));
+    );
+    let node = node.with_sections(&sections).started();
     assert!(node.roost(&["check"]).stdout.contains("certificate of a1 expires in"));
     renew("2", 90);
     node.roost(&["check"]).ok();

@@ -48,10 +48,10 @@ fn a_reload_names_the_files_that_it_cannot_read() {
 
 #[test]
 fn a_reload_names_a_changed_file_that_is_read_only_at_the_start() {
-    let mut node = Node::start();
+    let node = Node::prepare();
     let address = testkit::reserve_port();
     node.write("provider", &format!("http://roost:first@{address}/"));
-    node.restart_adding("[[auth.passdb]]\ndriver = 'oauth2'\nurl = 'file:provider'");
+    let node = node.with_sections("[[auth.passdb]]\ndriver = 'oauth2'\nurl = 'file:provider'").started();
     assert!(node.roost(&["config", "reload"]).ok().contains("nothing has changed"));
 
     node.write("provider", &format!("http://roost:second@{address}/"));

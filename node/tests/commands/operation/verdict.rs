@@ -143,9 +143,8 @@ fn an_account_without_a_user_is_replicated_before_the_site_is_well() {
 #[test]
 fn a_bucket_that_refuses_the_key_fails_the_site() {
     let Some(server) = DatabaseProcess::minio(false) else { return };
-    let mut node = Node::start();
     let keys = bucket_keys(([127, 0, 0, 1], server.port).into());
-    node.restart_with("[mail]\n", &format!("[mail]\nformat = \"objects\"\n{keys}"));
+    let mut node = Node::prepare().with_mail(&format!("format = \"objects\"\n{keys}")).started();
     await_verdict(&node, WELL, "well");
 
     node.restart_with("roost-secret", "revoked");
@@ -186,7 +185,7 @@ fn both_sites_report_clocks_that_are_apart() {
 
 #[test]
 fn a_lone_node_reports_a_jump_of_its_clock() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let Some(clock) = FakeWallClock::attach(&mut node) else { return };
 
     clock.set_ahead(Duration::from_secs(200 * 86_400));

@@ -1,6 +1,5 @@
 //! Events for webhooks: their content, their retries, and which site sends them.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, StatusCode};
@@ -11,7 +10,7 @@ use testkit::socket::Endpoint;
 
 use crate::fixtures::node::{ADA, Node, eventually};
 use crate::fixtures::old_server::Session;
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 
 type Received = Vec<(u16, Value)>;
 
@@ -67,7 +66,7 @@ impl Receiver {
 }
 
 fn start(sections: String) -> Node {
-    Node::start_with(Path::new("mail"), &[String::new(), String::new(), sections])
+    Node::prepare().with_sections(&sections).started()
 }
 
 fn column(events: &[Value], field: &str) -> String {
@@ -134,10 +133,12 @@ fn an_event_is_retried_under_its_id_and_a_full_queue_drops_old_events() {
 
 #[test]
 fn only_the_site_that_made_a_change_announces_it() {
-    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    let Pair { a, b, _pki } = prepared_pair([("", ""), ("", "")]);
     let mut sites = [a, b].map(|node| (node, Receiver::start(200)));
-    sites.iter_mut().for_each(|(node, receiver)| node.restart_adding(&receiver.section("message_new")));
-    sites.iter().for_each(|(node, _)| node.wait_for_peers(true));
+    for (node, receiver) in &sites {
+        node.add_sections(&receiver.section("message_new"));
+    }
+    start_sites(sites.each_mut().map(|(node, _)| node));
     for number in 0..6 {
         sites[number % 2]
             .0
@@ -155,9 +156,10 @@ fn only_the_site_that_made_a_change_announces_it() {
 
 #[test]
 fn a_move_is_announced_although_another_site_assigns_the_uid() {
-    let Pair { a, mut b, _pki } = pair([("", ""); 2]);
+    let Pair { mut a, mut b, _pki } = prepared_pair([("", ""); 2]);
     let receiver = Receiver::start(200);
-    b.restart_adding(&receiver.section("message_new message_expunged"));
+    b.add_sections(&receiver.section("message_new message_expunged"));
+    start_sites([&mut a, &mut b]);
     a.roost(&["mailbox", "create", ADA, "Paid"]).ok();
     a.save(ADA, "INBOX", "Subject: invoice\r\n\r\n");
     eventually("site b has the message", || (b.inbox_count(ADA) == 1).then_some(()));

@@ -499,9 +499,10 @@ impl DamageCase {
 }
 
 fn start(format: &str) -> Node {
-    let more =
-        [format!("format = {format:?}\n"), "admin_http = [\"127.0.0.1:0\"]\n".to_owned(), String::new()];
-    Node::start_with(Path::new("mail"), &more)
+    Node::prepare()
+        .with_mail(&format!("format = {format:?}"))
+        .with_listen("admin_http = [\"127.0.0.1:0\"]")
+        .started()
 }
 
 /// Message 3 is large enough to be sent in several chunks, and the first chunks survive its truncation.

@@ -56,7 +56,6 @@ fn remove_files(node: &Node) {
 #[test]
 fn missing_message_files_are_restored_from_the_peer_and_clients_see_no_expunge() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     let mut client = login(&a);
     append(&mut client, MESSAGES);
     let before = eventually("both sites have all", || {
@@ -111,8 +110,6 @@ fn damage(directory: &Path, octets: &str) {
 #[test]
 fn verify_repairs_damaged_messages_from_the_peer() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
-    b.wait_for_peers(true);
     append(&mut login(&a), 3);
     let before = eventually("both sites have all", || {
         let [at_a, at_b] = [&a, &b].map(|node| texts(node, "INBOX"));
@@ -160,8 +157,7 @@ fn a_deleted_mailbox_is_listed_and_brought_back() {
 
 #[test]
 fn expunged_messages_are_listed_and_brought_back() {
-    let hold = "hold_expunged = \"7d\"\n".to_owned();
-    let node = Node::start_with(Path::new("mail"), &[hold, String::new(), String::new()]);
+    let node = Node::prepare().with_mail("hold_expunged = \"7d\"").started();
     let mut client = login(&node);
     append(&mut client, 120);
     client.request("s SELECT INBOX", "s OK ");

@@ -46,7 +46,6 @@ fn a_mass_removal_survives_a_kill_and_is_undone_once_for_both_sites() {
         return;
     }
     let Pair { mut a, mut b, _pki } = pair([("", ""); 2]);
-    a.wait_for_peers(true);
     let client = fill(&a);
     let before = mail(&a);
     a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
@@ -79,8 +78,7 @@ fn a_mass_removal_survives_a_kill_and_is_undone_once_for_both_sites() {
 
 #[test]
 fn undo_fails_for_a_bad_time_and_for_mail_that_is_no_longer_kept() {
-    let mut node = Node::start();
-    node.restart_with("[mail]", "[mail]\nhold = \"0s\"");
+    let node = Node::prepare().with_mail("hold = \"0s\"").started();
     node.save(ADA, "INBOX", &letter(1));
     node.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
 
@@ -101,8 +99,7 @@ fn undelete_finds_a_mass_removal_with_the_default_settings() {
 
 #[test]
 fn both_undelete_commands_recreate_a_mailbox_that_was_emptied_first() {
-    let mut node = Node::start();
-    node.restart_with("[mail]", "[mail]\nhold_expunged = \"7d\"");
+    let node = Node::prepare().with_mail("hold_expunged = \"7d\"").started();
     let client = fill(&node);
     let before = mail(&node);
     remove_everything(client);
@@ -119,8 +116,7 @@ fn the_first_purge_after_the_hold_frees_a_mass_removal() {
     if clock::library().is_none() {
         return;
     }
-    let mut node = Node::start();
-    node.restart_with("[mail]", "[mail]\nformat = \"mdbox\"\nhold = \"1h\"");
+    let mut node = Node::prepare().with_mail("format = \"mdbox\"\nhold = \"1h\"").started();
     remove_everything(fill(&node));
 
     node.stop();

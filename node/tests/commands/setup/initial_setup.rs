@@ -95,10 +95,7 @@ fn sockets_and_their_directory_can_be_used_by_the_mta() {
 #[test]
 fn a_node_that_cannot_read_its_users_is_not_ready() {
     let http = testkit::reserve_port();
-    let mut node = Node::start_with(
-        Path::new("mail"),
-        &[String::new(), format!("admin_http = [\"{http}\"]\n"), String::new()],
-    );
+    let mut node = Node::prepare().with_listen(&format!("admin_http = [\"{http}\"]")).started();
     node.stop();
     std::fs::remove_file(node.path("users")).unwrap();
     node.launch();
@@ -125,10 +122,9 @@ fn the_first_of_three_nodes_says_whom_it_waits_for_and_survives_a_reload() {
     for (id, peer) in (1..).zip(peers) {
         cluster.push_str(&format!("[[cluster.member]]\nid = {id}\npeer = \"{peer}\"\n"));
     }
-    node.reconfigure_with(
-        "info",
-        &[String::new(), format!("admin_http = [\"{http}\"]\npeer = \"{}\"\n", peers[0]), cluster],
-    );
+    let mut node = node
+        .with_listen(&format!("admin_http = [\"{http}\"]\npeer = \"{}\"", peers[0]))
+        .with_sections(&cluster);
     node.launch();
     let answer = readyz(http);
     assert!(answer.contains(" 503 ") && answer.contains("waiting for nodes 2 and 3"), "{answer}");
@@ -167,6 +163,6 @@ fn certificates_are_public_and_keys_are_not() {
     let tls = format!(
         "[cluster.tls]\nca = \"{at}/ca.pem\"\ncertificate = \"{at}/a-1.pem\"\nkey = \"{at}/a-1.key\"\n"
     );
-    let node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), tls]);
+    let node = Node::prepare().with_sections(&tls).started();
     node.roost(&["config", "reload"]).ok();
 }

@@ -20,8 +20,7 @@ fn fail2ban_finds_only_the_address_of_the_client() {
     if !has_tool("/usr/bin/fail2ban-regex") {
         return;
     }
-    let mut node = Node::start();
-    node.restart_with("[auth]\n", "[auth]\nfailure_delay = \"0s\"\n");
+    let node = Node::prepare().with_edit("[auth]\n", "[auth]\nfailure_delay = \"0s\"\n").started();
     let names = [
         ADA,
         "x\" service=\"imap\" remote=192.0.2.9",
@@ -81,9 +80,10 @@ fn roundcube_logs_in_reads_mail_and_saves_a_filter() {
     if !has_root() || !has_tool("/usr/share/roundcube/plugins/managesieve") || !has_tool("/usr/bin/php") {
         return;
     }
-    let (mut node, [imap, sieve, web]) = (Node::start(), addresses());
+    let node = Node::prepare();
+    let [imap, sieve, web] = addresses();
     node.edit_config("unix:run/imap", &imap.to_string());
-    node.restart_with("unix:run/managesieve", &sieve.to_string());
+    let node = node.with_edit("unix:run/managesieve", &sieve.to_string()).started();
     assert_eq!(deliver(&node, ADA, "greetings"), 250);
     node.write("web/config.inc.php", &format!("<?php $config = ['db_dsnw' => 'sqlite:///@DIR@/web/db', 'imap_host' => '{imap}', 'managesieve_host' => '{sieve}',\n\
          'plugins' => ['managesieve'], 'log_dir' => '@DIR@/web', 'temp_dir' => '@DIR@/web'];"));

@@ -3,11 +3,10 @@
 
 use std::io::{Read as _, copy, sink};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::Path;
 use std::thread;
 
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
-use crate::fixtures::pair::{addresses, peer_config, pki, site_config};
+use crate::fixtures::pair::{addresses, peer_config, pki, prepared_site};
 
 const MIB: usize = 1 << 20;
 
@@ -20,9 +19,7 @@ fn letter(subject: &str, octets: usize) -> String {
 /// Then kills both sites, and checks that site b alone can serve the acknowledged message.
 fn assert_acked_body_is_on_peer(add: impl FnOnce(&Node) + Send, [subject, text]: [&str; 2]) {
     let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
-    let start = |own: usize, known: &[SocketAddr]| {
-        Node::start_with(Path::new("mail"), &site_config(pki.path(), own, known, ("", "")))
-    };
+    let start = |own: usize, known: &[SocketAddr]| prepared_site(pki.path(), own, known, ("", "")).started();
     let mut a = start(0, &addresses[..1]);
     for number in 0..12 {
         a.save(ADA, "INBOX", &letter(&format!("old {number}"), MIB));
@@ -106,9 +103,7 @@ fn flapping_link(to: SocketAddr, octets: usize) -> SocketAddr {
 #[test]
 fn a_large_body_is_resumed_across_broken_connections() {
     let (pki, [a, b]) = (pki(&["a", "b"]), addresses::<2>());
-    let start = |own, known: &[_]| {
-        Node::start_with(Path::new("mail"), &site_config(pki.path(), own, known, ("", "")))
-    };
+    let start = |own, known: &[_]| prepared_site(pki.path(), own, known, ("", "")).started();
     let (a, b) = (start(0, &[a, flapping_link(b, 2 * MIB)]), start(1, &[a, b]));
     a.save(ADA, "INBOX", &letter("long", 7 * MIB));
     eventually("it is at the other site", || (b.inbox_count(ADA) == 1).then_some(()));

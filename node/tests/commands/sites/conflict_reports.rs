@@ -27,7 +27,6 @@ const CONFLICTS: &str = "roost_replication_conflicts_total";
 #[test]
 fn a_message_removed_at_one_site_and_moved_at_the_other_can_be_explained() {
     let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     a.roost(&["mailbox", "create", ADA, "Work"]).ok();
     // A change made after receiving the peer's change is not a conflict.

@@ -2,13 +2,12 @@
 //! UIDVALIDITY that a client has seen.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Barrier;
 
 use tempfile::TempDir;
 
 use crate::fixtures::node::{Node, SocketClient, eventually};
-use crate::fixtures::pair::{addresses, pki, site_config};
+use crate::fixtures::pair::{addresses, pki};
 
 const USERS: usize = 12;
 const MAILBOXES: [&str; 3] = ["INBOX", "Drafts", "Lists/Rust"];
@@ -24,15 +23,14 @@ fn sites<const N: usize>(each: [(&str, &str); N]) -> ([Node; N], TempDir) {
     let (pki, addresses) = (pki(&["a", "b", "c"][..N]), addresses::<N>());
     let sites: [Node; N] = std::array::from_fn(|slot| {
         let (format, role) = each[slot];
-        let [_, listen, rest] = site_config(pki.path(), slot, &addresses, (role, ""));
-        let more = [format!("format = \"{format}\"\n"), listen, format!("{rest}{CONFIGURED}")];
-        let mut node = Node::start_with(Path::new("mail"), &more);
-        node.stop();
+        let node = Node::prepare()
+            .with_site(pki.path(), slot, &addresses, (role, ""))
+            .with_mail(&format!("format = \"{format}\""))
+            .with_sections(CONFIGURED);
         let users: String =
             (0..USERS).map(|number| format!("{}:{{PLAIN}}secret::::::\n", user(number))).collect();
         std::fs::write(node.path("users"), users).unwrap();
-        node.start_again();
-        node
+        node.started()
     });
     sites.iter().for_each(|site| site.wait_for_peers(true));
     (sites, pki)

@@ -24,7 +24,6 @@ fn deliver(site: &Node, number: usize) {
 #[test]
 fn the_other_site_is_less_than_a_second_behind_and_has_everything_soon_after_a_cut() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     let mut client = Session::login(&b.imap());
     // The first delivery creates the account at the peer, so it is not measured.
     deliver(&a, 0);

@@ -18,7 +18,6 @@ impl Node {
 #[ignore = "soak: waits for an alarm that takes a minute"]
 fn the_lag_alarm_fires_after_a_minute_and_clears_when_the_peer_catches_up() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "before").starts_with("250 "));
     eventually("both have it", || (b.inbox_count(ADA) == 1).then_some(()));
     b.roost(&["replication", "pause", "a"]).ok();
@@ -58,7 +57,6 @@ fn the_lag_alarm_fires_after_a_minute_and_clears_when_the_peer_catches_up() {
 #[test]
 fn after_a_restart_lag_is_reported_as_unknown_until_all_accounts_are_scanned() {
     let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     b.kill();
     a.wait_for_peers(false);
     assert!(a.deliver_to(ADA, "left behind").starts_with("250 "));

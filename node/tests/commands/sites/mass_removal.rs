@@ -19,7 +19,7 @@ use testkit::proxy::Proxy;
 use crate::fixtures::clock::FakeWallClock;
 use crate::fixtures::node::{ADA, Node, eventually};
 use crate::fixtures::old_server::{Session, number_after};
-use crate::fixtures::pair::{addresses, pki, site_config};
+use crate::fixtures::pair::{addresses, pki, prepared_site};
 use crate::migration::dsync::{DATE, counts, letter};
 
 const GUARDED: &str = "a peer site's state was not merged because it would remove local messages";
@@ -111,8 +111,7 @@ fn inject_state(state: &AccountState, pki: &Path, address_of_b: String) {
 #[test]
 fn a_mass_removal_inferred_from_a_peer_waits_for_operator_confirmation() {
     let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
-    let start =
-        |own| Node::start_with(Path::new("mail"), &site_config(pki.path(), own, &addresses, ("", "")));
+    let start = |own| prepared_site(pki.path(), own, &addresses, ("", "")).started();
     let a = start(0);
     a.roost(&["replication", "pause", "b"]).ok();
     with_papers(&a);
@@ -198,7 +197,7 @@ fn expunging_more_than_a_tenth_of_an_account_raises_one_alarm() {
 
 #[test]
 fn pop3_deletions_emptying_trash_and_100_expunges_in_five_minutes_raise_no_alarm() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let Some(clock) = FakeWallClock::attach(&mut node) else { return };
     let mut client = Session::login(&node.imap());
     fill(&mut client, "INBOX", 128);

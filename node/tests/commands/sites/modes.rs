@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::fixtures::node::{ADA, GRACE, Node, SocketClient, eventually};
-use crate::fixtures::pair::{Pair, addresses, pair, pki, site_config, three_sites};
+use crate::fixtures::pair::{Pair, addresses, pair, pki, prepared_site, three_sites};
 
 impl Node {
     fn deliver(&self, queue_id: &str) -> String {
@@ -33,8 +32,7 @@ fn three_sites_have_the_same_mail_though_two_of_them_never_reach_each_other() {
     let pki = pki(&["a", "b", "c"]);
     let ([a, b, c], [nobody]) = (addresses::<3>(), addresses::<1>());
     let seen = [[a, b, nobody], [a, b, c], [nobody, b, c]];
-    let start =
-        |own: usize| Node::start_with(Path::new("mail"), &site_config(pki.path(), own, &seen[own], ("", "")));
+    let start = |own: usize| prepared_site(pki.path(), own, &seen[own], ("", "")).started();
     let sites = [0, 1, 2].map(start);
     for (site, queue_id) in sites.iter().zip(["one", "two", "three"]) {
         assert!(site.deliver(queue_id).starts_with("250 "));
@@ -53,7 +51,6 @@ fn three_sites_have_the_same_mail_though_two_of_them_never_reach_each_other() {
 #[test]
 fn among_three_sites_a_message_goes_over_each_link_once() {
     let (sites, _pki) = three_sites();
-    sites.iter().for_each(|site| site.wait_for_peers(true));
     // A heartbeat reply says which sites its sender can reach. Wait for two, because the first may already
     // have been in flight.
     for (site, other) in [(&sites[1], "site=c"), (&sites[2], "site=b")] {
@@ -89,8 +86,7 @@ fn among_three_sites_a_message_goes_over_each_link_once() {
 fn nothing_is_taken_from_a_site_that_is_not_configured() {
     let pki = pki(&["a", "b", "c"]);
     let [a, b, c] = addresses::<3>();
-    let start =
-        |own, seen: &[_]| Node::start_with(Path::new("mail"), &site_config(pki.path(), own, seen, ("", "")));
+    let start = |own, seen: &[_]| prepared_site(pki.path(), own, seen, ("", "")).started();
     let (known, stranger) = (start(0, &[a, b]), start(2, &[a, b, c]));
     assert!(stranger.deliver("foreign").starts_with("250 "));
     let refused = "the certificate is for node 1 of site c, and no CA of that site is configured here";
@@ -111,7 +107,6 @@ fn deliver_to_both(node: &Node, queue_id: &str) {
 #[test]
 fn semi_require_acknowledges_once_the_peer_has_a_message_and_refuses_while_it_is_down() {
     let Pair { a, mut b, _pki } = pair([("", "mode = \"semi-require\"\n"), ("", "")]);
-    a.wait_for_peers(true);
     for (number, queue_id) in (1..).zip(["one", "two", "three"]) {
         deliver_to_both(&a, queue_id);
         assert_eq!(b.count(), number, "it is there when it is acknowledged, not soon after");
@@ -135,7 +130,6 @@ fn semi_require_acknowledges_once_the_peer_has_a_message_and_refuses_while_it_is
 fn semi_require_can_be_set_for_individual_users() {
     let ada = "[[replication.accounts]]\nusers = [\"ada@*\"]\nmode = \"semi-require\"\n";
     let Pair { a, mut b, _pki } = pair([("", ada), ("", "")]);
-    a.wait_for_peers(true);
     deliver_to_both(&a, "one");
     assert_eq!(b.count(), 1);
     b.kill();
@@ -147,7 +141,6 @@ fn semi_require_can_be_set_for_individual_users() {
 #[test]
 fn semi_prefer_does_not_wait_for_a_peer_that_is_down() {
     let Pair { a, mut b, _pki } = pair([("", "mode = \"semi-prefer\"\n"), ("", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver("one").starts_with("250 "));
     eventually("site b has it", || (b.count() == 1).then_some(()));
     b.kill();
@@ -166,7 +159,6 @@ fn semi_prefer_does_not_wait_for_a_peer_that_is_down() {
 #[test]
 fn a_standby_in_the_first_slot_is_not_the_uid_home() {
     let Pair { a, b, _pki } = pair([("standby = true\n", ""), ("", "mode = \"standby\"\n")]);
-    b.wait_for_peers(true);
     assert!(b.deliver("one").starts_with("250 "));
     eventually("the standby has it", || (a.count() == 1).then_some(()));
     let home =
@@ -177,7 +169,6 @@ fn a_standby_in_the_first_slot_is_not_the_uid_home() {
 #[test]
 fn semi_prefer_waits_two_seconds_for_a_hung_peer() {
     let Pair { a, b, _pki } = pair([("", "mode = \"semi-prefer\"\n"), ("", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver("one").starts_with("250 "));
     eventually("site b keeps up", || {
         (b.count() == 1 && a.peer_status()["behind"][0].is_null()).then_some(())
@@ -196,7 +187,6 @@ fn semi_prefer_waits_two_seconds_for_a_hung_peer() {
 #[test]
 fn a_replication_pause_survives_a_restart() {
     let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     b.roost(&["replication", "pause", "a"]).ok();
     b.stop();
     b.start_again();
@@ -211,7 +201,6 @@ fn a_replication_pause_survives_a_restart() {
 #[test]
 fn a_standby_refuses_clients_until_promoted_and_then_has_all_mail() {
     let Pair { mut a, mut b, _pki } = pair([("", "mode = \"standby\"\n"), ("standby = true\n", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver("one").starts_with("250 "));
     eventually("the standby has it", || (b.count() == 1).then_some(()));
     b.login().read_until("NO [UNAVAILABLE]");
@@ -268,7 +257,6 @@ fn a_dry_run_of_demote_changes_nothing() {
 #[test]
 fn an_account_that_one_site_cannot_open_holds_up_no_other() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver_to(GRACE, "one").starts_with("250 "));
     eventually("both have it", || (b.inbox_count(GRACE) == 1).then_some(()));
     let home = b.path("mail/example.org/ada");
@@ -296,7 +284,6 @@ fn an_account_that_one_site_cannot_open_holds_up_no_other() {
 #[ignore = "soak: waits for the longest delay between retries"]
 fn a_parked_account_is_sent_as_soon_as_the_peer_opens_it() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver_to(GRACE, "one").starts_with("250 "));
     eventually("site b has the domain's directory", || (b.inbox_count(GRACE) == 1).then_some(()));
     let home = b.path("mail/example.org/ada");
@@ -318,7 +305,6 @@ fn a_parked_account_is_sent_as_soon_as_the_peer_opens_it() {
 #[test]
 fn a_wiped_site_is_refilled_from_its_peer_without_losing_mail() {
     let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     for queue_id in ["one", "two", "three"] {
         assert!(a.deliver(queue_id).starts_with("250 "));
     }

@@ -1,16 +1,14 @@
 //! Replication policy: a peer site's permissions and bandwidth limit, and the audit log.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
-use crate::fixtures::pair::{Pair, addresses, pair, pki, site_config};
+use crate::fixtures::pair::{Pair, addresses, pair, pki, prepared_site};
 
 #[test]
 fn accounts_excluded_from_replication_stay_local_and_do_not_wait_for_the_peer() {
     let shared = "users = [\"ada@*\"]\nmode = \"semi-require\"\n";
     let Pair { a, mut b, _pki } = pair([("", shared), ("", "users = [\"ada@*\"]\n")]);
-    a.wait_for_peers(true);
     eventually("it is taken", || a.deliver_to(ADA, "one").starts_with("250 ").then_some(()));
     assert_eq!(b.inbox_count(ADA), 1);
     assert!(a.deliver_to(GRACE, "two").starts_with("250 "));
@@ -30,7 +28,6 @@ fn accounts_excluded_from_replication_stay_local_and_do_not_wait_for_the_peer() 
 #[test]
 fn a_site_that_only_gets_mail_changes_nothing_where_it_comes_from() {
     let Pair { a, b, _pki } = pair([("", "direction = \"send\"\n"), ("", "direction = \"receive\"\n")]);
-    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     eventually("site b has it", || (b.inbox_count(ADA) == 1).then_some(()));
     assert!(b.deliver_to(ADA, "only here").starts_with("250 "));
@@ -47,8 +44,7 @@ fn chain_of_sites() -> ([Node; 3], tempfile::TempDir) {
     let pki = pki(&["a", "b", "c"]);
     let ([a, b, c], [nobody]) = (addresses::<3>(), addresses::<1>());
     let seen = [[a, b, nobody], [a, b, c], [nobody, b, c]];
-    let start =
-        |own: usize| Node::start_with(Path::new("mail"), &site_config(pki.path(), own, &seen[own], ("", "")));
+    let start = |own: usize| prepared_site(pki.path(), own, &seen[own], ("", "")).started();
     ([0, 1, 2].map(start), pki)
 }
 
@@ -58,7 +54,7 @@ fn what_a_third_site_did_is_taken_only_from_who_may_pass_it_on() {
     let addresses = addresses::<3>();
     let start = |own: usize| {
         let may = if own == 0 { "may = [\"originate\", \"bodies\"]\n" } else { "" };
-        Node::start_with(Path::new("mail"), &site_config(pki.path(), own, &addresses, ("", may)))
+        prepared_site(pki.path(), own, &addresses, ("", may)).started()
     };
     let [a, b, c] = [0, 1, 2].map(start);
     a.wait_for_peers(true);
@@ -108,7 +104,6 @@ fn sites_connected_through_a_third_share_one_uid_sequence() {
 #[test]
 fn a_message_that_takes_long_on_a_narrow_link_holds_up_no_other() {
     let Pair { a, b, _pki } = pair([("", "bandwidth = \"1M\"\n"), ("", "")]);
-    a.wait_for_peers(true);
     // The first look at a new account would wait for its mail.
     for user in [ADA, GRACE] {
         assert!(a.deliver_to(user, "first").starts_with("250 "));
@@ -132,9 +127,8 @@ fn a_site_with_a_revoked_certificate_is_disconnected() {
     let revoked = pki.path().join("revoked.pem");
     std::fs::copy(pki.path().join("gone-1.pem"), &revoked).unwrap();
     let start = |own| {
-        let [mail, listen, rest] = site_config(pki.path(), own, &addresses, ("", ""));
         let listed = format!("[cluster.tls]\nrevoked = \"{}\"\n", revoked.display());
-        Node::start_with(Path::new("mail"), &[mail, listen, rest.replace("[cluster.tls]\n", &listed)])
+        prepared_site(pki.path(), own, &addresses, ("", "")).with_edit("[cluster.tls]\n", &listed).started()
     };
     let (a, b) = (start(0), start(1));
     a.wait_for_peers(true);
@@ -151,7 +145,6 @@ fn a_site_with_a_revoked_certificate_is_disconnected() {
 fn standby_imap_gives_read_only_access_until_promotion() {
     let stands_by = "standby = true\nstandby_imap = true\n";
     let Pair { a, b, _pki } = pair([("", "mode = \"standby\"\n"), (stands_by, "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     eventually("the standby has it", || (b.inbox_count(ADA) == 1).then_some(()));
     let mut client = b.connect("imap");

@@ -47,7 +47,6 @@ fn work_at(site: &Node, name: &str) {
 fn synchronized_sites_send_nothing_and_write_nothing() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     let sites = [(&a, "b"), (&b, "a")];
-    sites.iter().for_each(|(site, _)| site.wait_for_peers(true));
     work_at(&a, "of-a");
     eventually("site b has INBOX", || (b.inbox_count(ADA) == 2).then_some(()));
     work_at(&b, "of-b");

@@ -31,7 +31,6 @@ fn qresync_stays_incremental_across_three_sites() {
 }
 
 fn visit_sites(sites: &[&Node]) {
-    sites.iter().for_each(|site| site.wait_for_peers(true));
     for number in 0..MESSAGES {
         let site = sites[number % sites.len()];
         assert!(site.deliver_to(ADA, &format!("m{number}")).starts_with("250 "));

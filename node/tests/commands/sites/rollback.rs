@@ -50,7 +50,6 @@ fn restored_pair(settings: &str) -> Pair {
 /// `[replication]`.
 fn pair_ahead_of_backup(settings: &str) -> Pair {
     let Pair { mut a, b, _pki } = pair([(settings, ""), ("", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     eventually("both have it", || (inbox(&b).len() == 1).then_some(()));
     a.stop();
@@ -139,7 +138,6 @@ fn a_restored_site_does_not_rely_on_a_lagging_peer_while_a_third_site_is_down() 
     let have = |sites: &[&Node], count| {
         eventually("they have it", || sites.iter().all(|site| inbox(site).len() == count).then_some(()));
     };
-    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     have(&[&b, &c], 1);
     a.stop();

@@ -99,8 +99,6 @@ fn print_uncaptured(figures: &str) {
 #[test]
 fn failover_and_failback_by_the_runbook_lose_no_acknowledged_mail() {
     let Pair { mut a, b, _pki } = pair([("", "mode = \"semi-require\"\n"), ("standby = true\n", "")]);
-    a.wait_for_peers(true);
-    b.wait_for_peers(true);
     // Grace's account stays idle until the end of the test.
     assert!(a.deliver_to(GRACE, "quiet").starts_with("250 "));
     let delivering = keep_delivering(a.path("run/lmtp"));

@@ -37,7 +37,6 @@ fn equal_pair(settings: &str, users: &[String]) -> Pair {
     let sites = [&pair.a, &pair.b];
     for site in sites {
         site.set_users(users.iter().map(|user| format!("{user}:{{PLAIN}}secret\n")).collect::<String>());
-        site.wait_for_peers(true);
     }
 
     for user in users {

@@ -11,7 +11,6 @@ fn uids(site: &Node) -> Vec<u64> {
 #[test]
 fn the_home_site_assigns_uids_without_its_peer() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     let home = |words: &[&str]| a.roost(&[&["replication", "home"], words].concat());
     let moved = eventually("all sites know who is home", || {

@@ -7,7 +7,7 @@ use testkit::socket::Endpoint;
 
 use crate::fixtures::node::{ADA, CliOutput, Node, eventually};
 use crate::fixtures::old_server::{Session, between, has_tool};
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, pair, prepared_pair, start_sites};
 
 /// A site waits this long for the home.
 const UID_WAIT: Duration = Duration::from_secs(1);
@@ -16,8 +16,6 @@ const MBSYNC: &str = "/usr/bin/mbsync";
 /// Runs `attempt` on a new mailbox whose home is site a. It is repeated only if a busy machine may have made the
 /// home too slow.
 fn in_new_mailbox(sites: &Pair, attempt: impl Fn(&str) -> Result<(), String>) {
-    sites.a.wait_for_peers(true);
-    sites.b.wait_for_peers(true);
     let mut errors = Vec::new();
     while errors.len() < 5 {
         let name = format!("Box{}", sites.a.roost(&["mailbox", "list", ADA]).ok().lines().count());
@@ -86,12 +84,13 @@ fn mbsync_uploads_cleanly_at_either_site() {
     if !has_tool(MBSYNC) {
         return;
     }
-    let mut sites = pair([("", ""); 2]);
-    let addresses = [&mut sites.a, &mut sites.b].map(|site| {
+    let mut sites = prepared_pair([("", ""); 2]);
+    let addresses = [&sites.a, &sites.b].map(|site| {
         let address = testkit::reserve_port();
-        site.restart_with("unix:run/imap", &address.to_string());
+        site.edit_config("unix:run/imap", &address.to_string());
         address
     });
+    start_sites([&mut sites.a, &mut sites.b]);
 
     for (site, address) in [&sites.a, &sites.b].into_iter().zip(addresses) {
         in_new_mailbox(&sites, |name| upload_with_mbsync(site, address.port(), name));

@@ -1,7 +1,6 @@
 //! Accounts that are created in mdbox or sdbox format.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 
 use serde_json::json;
 
@@ -10,7 +9,7 @@ use crate::fixtures::node::{ADA, Node};
 use crate::migration::release::{OfflineDoveadm, assert_same_rows, expected, without};
 
 pub(crate) fn start(format: &str) -> Node {
-    Node::start_with(Path::new("mail"), &[format!("format = {format:?}\n"), String::new(), String::new()])
+    Node::prepare().with_mail(&format!("format = {format:?}")).started()
 }
 
 fn files(node: &Node, directory: &str) -> Vec<String> {
@@ -93,8 +92,7 @@ fn dovecot_reads_the_files_and_has_the_same_account_after_a_release() {
 
 #[test]
 fn old_mail_goes_to_the_alternative_storage_and_back_and_is_not_lost_while_that_is_not_mounted() {
-    let mail = "format = \"mdbox\"\nalternative = \"run/old\"\n".to_owned();
-    let mut node = Node::start_with(Path::new("mail"), &[mail, String::new(), String::new()]);
+    let mut node = Node::prepare().with_mail("format = \"mdbox\"\nalternative = \"run/old\"").started();
     run_workload(&node);
     let dump = node.roost(&["dump", ADA]).json();
     let all = ["altmove", "-A", "--before", "2100-01-01", "--json"];

@@ -18,16 +18,15 @@ pub(super) fn deliver(node: &Node, user: &str, subject: &str) {
 }
 
 pub(super) fn start_with_mail_keys(keys: &str) -> Node {
-    Node::start_with("mail".as_ref(), &[keys.to_owned(), String::new(), String::new()])
+    Node::prepare().with_mail(keys).started()
 }
 
 /// Each INBOX is an mbox file in `run/spool`.
 pub(super) fn start_with_spool(keys: &str) -> Node {
-    let mut node = start_with_mail_keys(keys);
+    let node = Node::prepare().with_mail(keys);
     shell(&node, "mkdir -m 777 run/spool");
     let location = format!("location = \"mbox:~/mail:INBOX={}/%n\"", node.path("run/spool").display());
-    super::configure(&mut node, &location);
-    node
+    node.with_mail(&location).started()
 }
 
 /// The listed account whose name starts like this.

@@ -4,7 +4,7 @@ use testkit::storage::{P256, dovecot_encryption, encryption_keys};
 
 use super::*;
 use crate::fixtures::node::eventually;
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 use crate::fixtures::traced::{Traced, is_possible};
 
 fn exchange_with_dovecot(format: &str, compression: &str, key_kind: &str) {
@@ -66,8 +66,8 @@ fn dovecot_and_roost_agree_on_the_other_methods_and_curves() {
 #[test]
 fn convert_encrypts_old_mail_and_rotates_keys_and_a_missing_key_loses_nothing() {
     for format in ["maildir", "mdbox"] {
-        let mut node = Node::start();
-        configure(&mut node, &format!("format = \"{format}\"\nhold_expunged = \"1d\""));
+        let mut node =
+            Node::prepare().with_mail(&format!("format = \"{format}\"\nhold_expunged = \"1d\"")).started();
         fill(&imap(&node));
         node.roost(&["search", ADA, "subject", "x"]).ok();
         let (before, [old, new]) =
@@ -92,11 +92,12 @@ fn convert_encrypts_old_mail_and_rotates_keys_and_a_missing_key_loses_nothing() 
 
 #[test]
 fn sites_with_different_keys_and_formats_replicate_and_heal() {
-    let Pair { a, b, .. } = &mut pair([("", ""); 2]);
-    for (node, more) in [(&mut *a, "compression = \"zstd\""), (&mut *b, "")] {
+    let Pair { a, b, .. } = &mut prepared_pair([("", ""); 2]);
+    for (node, more) in [(&*a, "compression = \"zstd\""), (&*b, "")] {
         let keys = encryption_keys(&node.path("site"), P256);
-        configure(node, &(keys + more));
+        node.add_mail_keys(&(keys + more));
     }
+    start_sites([a, b]);
     fill(&imap(a));
     eventually("the other site has the mail", || {
         (b.roost(&["fetch", ADA, "uid", "all"]).stdout.matches("uid").count() == 3 && b.count_in("Work") == 1)
@@ -121,9 +122,9 @@ fn the_envelope_of_a_large_message_is_served_without_decrypting_it() {
     if !is_possible() {
         return;
     }
-    let mut node = Node::start();
+    let node = Node::prepare();
     let keys = encryption_keys(&node.path("site"), P256);
-    configure(&mut node, &keys);
+    let node = node.with_mail(&keys).started();
     super::fsync_count::deliver(&node, &[ADA], 5000);
 
     let traced = Traced::attach(&node, None);

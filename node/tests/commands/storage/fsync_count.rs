@@ -1,7 +1,5 @@
 //! Uses strace to count the fsync calls of a delivery that is not batched with others.
 
-use std::path::Path;
-
 use crate::fixtures::node::{ADA, GRACE, Node};
 use crate::fixtures::traced::{Traced, is_possible};
 
@@ -26,8 +24,7 @@ fn a_delivery_takes_two_syncs_per_recipient_whatever_its_size() {
         return;
     }
     for format in ["maildir", "mdbox"] {
-        let more = [format!("format = \"{format}\"\n"), String::new(), String::new()];
-        let node = Node::start_with(Path::new("mail"), &more);
+        let node = Node::prepare().with_mail(&format!("format = \"{format}\"")).started();
         // Create the accounts before counting.
         deliver(&node, &[ADA, GRACE], 1);
         for (recipients, lines) in

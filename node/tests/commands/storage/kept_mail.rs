@@ -8,11 +8,10 @@ use testkit::storage::{P256, bucket_keys, encryption_keys};
 use super::*;
 use crate::fixtures::clock::FakeWallClock;
 use crate::fixtures::node::eventually;
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, pair, prepared_pair, start_sites};
 
 /// Leaves one message visible, one expunged, and one in a deleted mailbox.
 fn keep_mail(a: &Node, b: &Node) {
-    a.wait_for_peers(true);
     a.roost(&["mailbox", "create", ADA, "Work"]).ok();
     for (mailbox, subject) in [("INBOX", "visible"), ("INBOX", "quince"), ("Work", "damson")] {
         a.save(ADA, mailbox, &format!("Subject: {subject}\r\n\r\nmarmalade\r\n"));
@@ -61,9 +60,10 @@ fn a_reset_site_gets_the_held_mail_and_encrypts_it() {
 #[test]
 fn held_objects_outlive_a_reset_and_a_purge() {
     let Some(server) = DatabaseProcess::minio(false) else { return };
-    let Pair { a, b, .. } = &mut pair([("", ""); 2]);
+    let Pair { a, b, .. } = &mut prepared_pair([("", ""); 2]);
     let bucket = bucket_keys(([127, 0, 0, 1], server.port).into());
-    configure(a, &format!("format = \"objects\"\nobjects.cache = \"0\"\n{bucket}"));
+    a.add_mail_keys(&format!("format = \"objects\"\nobjects.cache = \"0\"\n{bucket}"));
+    start_sites([a, b]);
     keep_mail(a, b);
 
     b.roost(&["replication", "pause", "a"]).ok();

@@ -12,9 +12,7 @@ fn write(node: &Node, name: &str, text: &str) {
 }
 
 fn mbox_node() -> Node {
-    let mut node = Node::start();
-    configure(&mut node, "location = \"mbox:~/mail:INBOX=~/spool\"");
-    node
+    Node::prepare().with_mail("location = \"mbox:~/mail:INBOX=~/spool\"").started()
 }
 
 #[track_caller]
@@ -147,8 +145,7 @@ fn verify_names_mail_that_was_delivered_past_an_adopted_mdbox() {
 
 #[test]
 fn verify_names_a_maildir_beside_another_format() {
-    let mut node = Node::start();
-    configure(&mut node, "format = \"sdbox\"");
+    let node = Node::prepare().with_mail("format = \"sdbox\"").started();
     node.save(ADA, "INBOX", "Subject: served\r\n\r\n");
     write(&node, "Maildir/new/1.procmail", "Subject: stray\n\ntext\n");
     assert_reported(&node, &["Maildir/new"]);

@@ -294,10 +294,7 @@ fn an_account_that_only_receives_mail_gets_checkpoints() {
 
 #[test]
 fn clients_and_commands_see_folders_that_a_login_has_not_read() {
-    let node = Node::start_with(
-        Path::new("mail"),
-        &[String::new(), String::new(), "[quota]\nmessages = 3\n".to_owned()],
-    );
+    let node = Node::prepare().with_sections("[quota]\nmessages = 3").started();
     for folder in ["", ".Sent/", ".Archive/"] {
         put(&node, &format!("{folder}cur/1600000001.M1P1.mx,S=39,W=43:2,S"), MESSAGE);
         put(&node, &format!("{folder}dovecot-uidlist"), "3 V77 N9\n7 :1600000001.M1P1.mx,S=39,W=43\n");
@@ -330,7 +327,7 @@ fn folders_that_no_client_uses_are_adopted_in_the_background() {
 #[test]
 fn a_first_session_reads_only_the_folders_that_it_uses() {
     const ARCHIVED_BYTES: usize = 8 << 20;
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let Some(clock) = FakeWallClock::attach(&mut node) else { return };
     // The background work then never begins.
     clock.freeze();

@@ -23,13 +23,13 @@ fn dovecots_mbox_files_are_served_and_written_back() {
 
 #[test]
 fn appended_mail_arrives_once_and_whole() {
-    let mut node = Node::start();
+    let node = Node::prepare();
     let entry = |subject: &str| {
         format!("From a@b Mon Jan  1 00:00:00 2024\nSubject: {subject}\nStatus: RO\n\ntext\n\n")
     };
     node.write("spool/ada", &entry("1"));
     let location = format!("location = \"mbox:~/mail:INBOX={}/%n\"", node.path("spool").display());
-    configure(&mut node, &location);
+    let mut node = node.with_mail(&location).started();
     let append = |node: &Node, text: &str| node.write("spool/ada", &(node.read("spool/ada") + text));
     let subjects = |node: &Node| {
         Session::login(&imap(node)).request("SELECT INBOX");

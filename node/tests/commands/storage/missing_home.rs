@@ -5,7 +5,7 @@ use super::deletion::{
 };
 use super::shell;
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, pair, prepared_pair, start_sites};
 
 const DELETE: &str = "missing_home = \"delete\"\n";
 
@@ -44,8 +44,9 @@ fn an_account_without_its_home_is_offline_until_it_is_refilled() {
 
 #[test]
 fn a_removed_home_can_count_as_a_deletion_whose_mail_the_peer_keeps_for_a_time() {
-    let Pair { mut a, b, _pki } = pair([("", ""); 2]);
-    a.restart_with("[listen]", &format!("{DELETE}[listen]"));
+    let Pair { mut a, mut b, _pki } = prepared_pair([("", ""); 2]);
+    a.add_mail_keys(DELETE);
+    start_sites([&mut a, &mut b]);
     fill_both(&a, &b, &[ADA]);
     a.roost(&["password", "add", ADA, "phone"]).ok();
     replace_home(&a, "ada");

@@ -12,9 +12,9 @@ use crate::fixtures::node::eventually;
 const PAST_GRACE: Duration = Duration::from_secs(600);
 
 fn start(keys: &str) -> Option<(Node, DatabaseProcess, RequestCounter)> {
-    let (server, mut node) = (DatabaseProcess::minio(false)?, Node::start());
+    let server = DatabaseProcess::minio(false)?;
     let counter = RequestCounter::start(server.port, Duration::ZERO);
-    configure(&mut node, &(bucket_keys(counter.address) + keys));
+    let node = Node::prepare().with_mail(&(bucket_keys(counter.address) + keys)).started();
     Some((node, server, counter))
 }
 

@@ -8,7 +8,7 @@ use super::*;
 use crate::fixtures::node::{GRACE, eventually, run};
 use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::old_server::number_after;
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, pair, prepared_pair, start_sites};
 
 const VIRTUAL: &str = "[[mail.virtual]]\nname = \"All\"\nmailboxes = [\"*\"]\nsearch = \"ALL\"";
 
@@ -87,8 +87,7 @@ fn an_older_home_is_refilled_only_from_a_peer_that_has_everything() {
 
 #[test]
 fn one_command_serves_a_tree_that_is_older_than_its_state() {
-    let mut node = Node::start();
-    node.restart_adding(VIRTUAL);
+    let mut node = Node::prepare().with_sections(VIRTUAL).started();
     deliver(&node, ADA, "one");
     let uid_validity = virtual_uid_validity(&node);
     while_stopped(&mut node, "cp -a mail older");
@@ -178,8 +177,9 @@ fn a_recovered_site_takes_only_new_mail_from_its_spool() {
 #[test]
 fn a_recovered_site_takes_only_unreplicated_mail_from_its_bucket() {
     let Some(server) = DatabaseProcess::minio(false) else { return };
-    let Pair { a, b, .. } = &mut pair([("", ""); 2]);
-    configure(a, &format!("format = \"objects\"\n{}", bucket_keys(([127, 0, 0, 1], server.port).into())));
+    let Pair { a, b, .. } = &mut prepared_pair([("", ""); 2]);
+    a.add_mail_keys(&format!("format = \"objects\"\n{}", bucket_keys(([127, 0, 0, 1], server.port).into())));
+    start_sites([a, b]);
     deliver(a, ADA, "one");
     while_stopped(a, &format!("cp -a {HOME} older"));
 

@@ -47,7 +47,7 @@ fn mail_comes_in_by_lmtp_and_out_by_imap_over_a_lossy_nfs_server_that_loses_powe
         std::fs::create_dir(&mail).unwrap();
         std::fs::set_permissions(&mail, std::fs::Permissions::from_mode(0o777)).unwrap();
 
-        let mut node = Node::start_on(&mail);
+        let mut node = Node::prepare().with_edit("root = \"mail\"", &format!("root = {mail:?}")).started();
         server.volume().enable_quirk(ServerQuirk::LosesSomeAnswers);
         let mut sent: Vec<String> = (0..12).map(|number| format!("{options} {number}")).collect();
         for subject in &sent {

@@ -7,7 +7,7 @@ use super::*;
 use crate::backup::fixture::TO_DIRECTORY;
 use crate::fixtures::node::{GRACE, TIMEOUT, eventually, has_root, run};
 use crate::fixtures::nodes::{Nodes, user};
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, prepared_pair};
 use crate::user_databases::deliver;
 
 const OWNER: &str = "owner = \"userdb\"";
@@ -27,7 +27,7 @@ fn create_homes(node: &Node) {
 }
 
 fn start(keys: &str) -> Option<Node> {
-    let mut node = has_root().then(Node::start)?;
+    let mut node = has_root().then(Node::prepare)?;
     create_homes(&node);
     configure(&mut node, &format!("{OWNER}\n{keys}"));
     Some(node)
@@ -74,12 +74,8 @@ fn encryption_and_a_second_site_work() {
     if !has_root() {
         return;
     }
-    let Pair { mut a, mut b, _pki } = pair([("", ""); 2]);
-    // The sites start afresh, because they may have opened the accounts below the mail root already.
-    a.stop();
-    b.stop();
+    let Pair { mut a, mut b, _pki } = prepared_pair([("", ""); 2]);
     for site in [&mut a, &mut b] {
-        shell(site, "rm -rf state mail/.roost mail/example.org");
         let keys = encryption_keys(&site.path("site"), P256);
         create_homes(site);
         site.edit_config("[mail]\n", &format!("[mail]\n{OWNER}\n{keys}\n"));

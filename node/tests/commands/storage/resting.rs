@@ -1,6 +1,5 @@
 //! Unused accounts stay in memory up to `limits.account_memory`, and what that costs and still notices.
 
-use std::path::Path;
 use std::time::Duration;
 
 use super::fsync_count::deliver;
@@ -12,8 +11,11 @@ use crate::fixtures::traced::{Traced, is_possible};
 const SPACING: Duration = Duration::from_secs(540);
 
 fn start(mail: &str, sections: &str) -> Node {
-    let listen = "admin_http = [\"127.0.0.1:0\"]\n".to_owned();
-    Node::start_with(Path::new("mail"), &[format!("{mail}\n"), listen, sections.to_owned()])
+    Node::prepare()
+        .with_mail(mail)
+        .with_listen("admin_http = [\"127.0.0.1:0\"]")
+        .with_sections(sections)
+        .started()
 }
 
 fn metric(node: &Node, name: &str) -> u64 {

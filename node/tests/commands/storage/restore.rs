@@ -42,7 +42,7 @@ fn expunge(node: &Node, mailbox: &str, set: &str) {
 }
 
 fn start(keys: &str) -> Node {
-    let node = Node::start_with("mail".as_ref(), &[format!("{keys}\n"), String::new(), String::new()]);
+    let node = Node::prepare().with_mail(keys).started();
     add(&imap(&node), "INBOX", &[1, 2]);
     add(&imap(&node), "Bills", &[3, 4]);
     node
@@ -295,9 +295,9 @@ fn a_copy_of_a_folder_is_a_second_folder() {
 
 #[test]
 fn save_decodes_a_stored_file_or_refuses_it() {
-    let mut node = Node::start();
+    let node = Node::prepare();
     let keys = encryption_keys(&node.path("site"), P256);
-    configure(&mut node, &format!("compression = \"zstd\"\n{keys}"));
+    let node = node.with_mail(&format!("compression = \"zstd\"\n{keys}")).started();
     add(&imap(&node), "Bills", &[7]);
     back_up(&node, "backup");
     let file = std::fs::read(node.path(shell(&node, "ls backup/Maildir/.Bills/cur/*").trim())).unwrap();

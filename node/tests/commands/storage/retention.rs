@@ -65,8 +65,7 @@ fn a_hold_binds_both_sites_and_removed_mail_can_be_exported() {
 
 #[test]
 fn a_rename_does_not_end_a_retention_period() {
-    let mut node = Node::start();
-    node.restart_adding("[[retention]]\nusers = ['ada@*']\nkeep = '30y'");
+    let node = Node::prepare().with_sections("[[retention]]\nusers = ['ada@*']\nkeep = '30y'").started();
     node.save(ADA, "INBOX", "Subject: old\r\n\r\n");
     node.roost(&["account", "rename", ADA, GRACE]).ok();
     assert!(node.roost(&["account", "delete", GRACE, "--yes"]).fails(77).contains("retention"));
@@ -74,10 +73,10 @@ fn a_rename_does_not_end_a_retention_period() {
 
 #[test]
 fn a_users_field_turns_autoexpunge_off() {
-    let mut node = Node::start();
+    let node = Node::prepare();
     let field = "userdb_namespace/inbox/mailbox/INBOX/autoexpunge=0";
     node.set_users(format!("{ADA}:{{PLAIN}}secret::::::\n{GRACE}:{{PLAIN}}hopper::::::{field}\n"));
-    node.restart_adding("[[mail.mailbox]]\nname = \"INBOX\"\nautoexpunge = \"1s\"");
+    let node = node.with_sections("[[mail.mailbox]]\nname = \"INBOX\"\nautoexpunge = \"1s\"").started();
 
     node.save(GRACE, "INBOX", "Subject: kept\r\n\r\n");
     for _ in 0..2 {
@@ -89,8 +88,7 @@ fn a_users_field_turns_autoexpunge_off() {
 
 #[test]
 fn autoexpunge_hides_mail_that_a_retention_rule_keeps() {
-    let mut node = Node::start();
-    node.restart_adding("[[mail.mailbox]]\nname = \"inbox\"\nautoexpunge = \"1s\"\n[[retention]]\nusers = [\" ADA@*\"]\nkeep = \"30y\"");
+    let node = Node::prepare().with_sections("[[mail.mailbox]]\nname = \"inbox\"\nautoexpunge = \"1s\"\n[[retention]]\nusers = [\" ADA@*\"]\nkeep = \"30y\"").started();
     for user in [ADA, GRACE] {
         node.save(user, "INBOX", "Subject: old\r\n\r\n");
     }

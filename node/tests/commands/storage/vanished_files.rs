@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::fixtures::node::eventually;
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, pair, prepared_pair, start_sites};
 
 fn append(node: &Node, subject: &str, count: usize) {
     let mut client = Session::login(&imap(node));
@@ -73,8 +73,9 @@ fn files_that_a_backup_with_the_whole_journal_lacks_are_fetched_from_the_peer() 
 fn a_peer_retains_only_the_mail_that_was_expunged_for_a_vanished_file() {
     let standby = [("", "mode = \"standby\"\n"), ("standby = true\n", "")];
     for (settings, format) in [([("", ""); 2], "mdbox"), (standby, "maildir")] {
-        let Pair { a, b, .. } = &mut pair(settings);
-        b.restart_with("mdbox", format);
+        let Pair { a, b, .. } = &mut prepared_pair(settings);
+        b.edit_config("mdbox", format);
+        start_sites([a, b]);
         append(a, "vanishing", 7);
         append(a, "unwanted", 1);
         wait_for_readable(b, 8);
@@ -112,8 +113,7 @@ fn a_standby_fetches_a_vanished_file_from_the_primary() {
 
 #[test]
 fn messages_without_files_use_no_quota() {
-    let mut node = Node::start();
-    node.restart_adding("[quota]\nmessages = 112\n");
+    let mut node = Node::prepare().with_sections("[quota]\nmessages = 112\n").started();
     append(&node, "old", 110);
     append(&node, "recent", 2);
     assert!(node.deliver_to(ADA, "refused").starts_with("552 "));

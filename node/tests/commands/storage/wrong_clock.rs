@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::*;
 use crate::fixtures::clock::{FakeWallClock, library, start_ahead};
 use crate::fixtures::node::eventually;
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 
 const AUTOEXPUNGE: &str = "[[mail.mailbox]]\nname = \"INBOX\"\nautoexpunge = \"14d\"\n";
 const JUMP_HOURS: u32 = 200 * 24;
@@ -31,8 +31,8 @@ fn assert_purge_removes_nothing(node: &Node) {
 
 #[test]
 fn a_lone_node_expires_nothing_after_a_step_or_the_next_restart() {
-    let mut node = Node::start();
-    node.restart_adding(&format!("{AUTOEXPUNGE}[[retention]]\nusers = [\"*\"]\nkeep = \"90d\"\n"));
+    let mut node = Node::prepare()
+        .with_sections(&format!("{AUTOEXPUNGE}[[retention]]\nusers = [\"*\"]\nkeep = \"90d\"\n"));
     let Some(clock) = FakeWallClock::attach(&mut node) else { return };
     add_expiring_mail(&node);
 
@@ -56,9 +56,10 @@ fn a_lone_node_expires_nothing_after_a_step_or_the_next_restart() {
 #[test]
 fn a_node_that_starts_far_ahead_expires_mail_only_once_the_clock_is_confirmed() {
     let Some(_) = library() else { return };
-    let mut node = Node::start();
-    configure(&mut node, "format = \"mdbox\"\nhold_expunged = \"3d\"");
-    node.restart_adding(AUTOEXPUNGE);
+    let mut node = Node::prepare()
+        .with_mail("format = \"mdbox\"\nhold_expunged = \"3d\"")
+        .with_sections(AUTOEXPUNGE)
+        .started();
     add_expiring_mail(&node);
 
     node.kill();
@@ -73,9 +74,10 @@ fn a_node_that_starts_far_ahead_expires_mail_only_once_the_clock_is_confirmed() 
 #[test]
 fn a_site_expires_nothing_while_it_is_ahead_of_its_peer() {
     let Some(_) = library() else { return };
-    let Pair { a, b, .. } = &mut pair([("", ""); 2]);
-    configure(b, "hold_expunged = \"3d\"");
-    b.restart_adding(AUTOEXPUNGE);
+    let Pair { a, b, .. } = &mut prepared_pair([("", ""); 2]);
+    b.add_mail_keys("hold_expunged = \"3d\"");
+    b.add_sections(AUTOEXPUNGE);
+    start_sites([a, b]);
     add_expiring_mail(b);
     eventually("site a has the mail", || (a.inbox_subjects(ADA) == ["live"]).then_some(()));
 

@@ -24,7 +24,7 @@ fn sqlite(node: &Node, statement: &str) {
 }
 
 fn node_with_staff() -> Option<Node> {
-    let node = has_tool("/usr/bin/sqlite3").then(Node::start)?;
+    let node = has_tool("/usr/bin/sqlite3").then(Node::prepare)?;
     sqlite(&node, &format!("CREATE TABLE staff AS SELECT '{LIN}' AS name, 'first' AS word"));
     Some(node)
 }
@@ -129,7 +129,7 @@ fn a_query_with_the_password_allows_app_passwords_only_by_a_setting() {
 
 #[test]
 fn an_app_password_is_printed_only_if_it_works() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     node.write(
         "first",
         &format!("{ADA}:!\n{LIN}:\nfar@example.org:{{PLAIN}}x::::::allow_nets=192.0.2.0/24\n"),
@@ -149,7 +149,7 @@ fn an_app_password_is_printed_only_if_it_works() {
 #[test]
 fn a_static_userdb_finds_recipients_with_the_filter_of_a_passdb_that_binds() {
     let Some(mut server) = directory() else { return };
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let ldap = ldap_keys(&server);
     use_keys(
         &mut node,

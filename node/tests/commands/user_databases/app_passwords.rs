@@ -11,7 +11,7 @@ fn add(node: &Node, words: &[&str]) -> String {
 
 #[test]
 fn an_app_password_is_limited_by_user_service_date_and_the_users_restrictions() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     use_keys(&mut node, "driver = \"passwd-file\"\npath = \"users\"");
     let [phone, printer, brief] =
         [["phone", "--expires=90d"], ["printer", "--services=smtp,pop3"], ["brief", "--expires=1s"]]

@@ -5,7 +5,7 @@ use crate::fixtures::node::{GRACE, has_root};
 
 #[test]
 fn passdbs_can_deny_continue_and_be_limited_to_a_mechanism() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     node.write("banned", "grace\n");
     node.write("second", "ada:{PLAIN}other\n");
     use_keys(
@@ -46,7 +46,7 @@ fn pam_checks_passwords_as_root_while_the_node_is_not_root() {
     if !has_root() {
         return;
     }
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let service = tempfile::Builder::new()
         .prefix(&format!("roost-test-{}", std::process::id()))
         .rand_bytes(0)
@@ -90,7 +90,7 @@ fn pam_checks_passwords_as_root_while_the_node_is_not_root() {
 fn users_in_redis_survive_an_outage() {
     let Some(mut server) = DatabaseProcess::redis() else { return };
     server.sql(&format!(r#"MSET mail/passdb/{ADA} {{"password":"{{PLAIN}}secret"}} mail/userdb/{ADA} {{}}"#));
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     use_database(&mut node, "dict", &format!("uri = redis:port={}:prefix=mail/\n", server.port));
     assert_eq!([ADA, GRACE].map(|user| deliver(&node, user, "one")), [250, 550]);
     survives_an_outage(&node, &mut server);

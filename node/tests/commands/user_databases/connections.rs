@@ -18,14 +18,14 @@ fn sql_keys(url: &str, query: &str) -> String {
 
 /// Starts the node with one database, which may be unusable.
 fn relaunch(node: &mut Node, keys: &str) {
-    node.stop();
+    node.stop_if_started();
     node.reconfigure("trace", "");
     node.edit_config("driver = \"passwd-file\"\npath = \"users\"", keys);
     node.start_trying_users(&[]);
 }
 
 fn node_with(keys: &str) -> Node {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     relaunch(&mut node, keys);
     node
 }
@@ -86,7 +86,7 @@ fn postgresql_is_tried_without_tls_only_if_that_is_optional() {
     server.stop();
     server.start();
 
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     for (rest, expected) in [("postgres", 250), ("postgres?sslmode=require", 451)] {
         relaunch(&mut node, &sql_keys(&url("postgres", &server, rest), EVERYONE));
         assert_eq!(deliver(&node, ADA, "one"), expected, "{rest}");
@@ -129,7 +129,7 @@ fn mariadb_may_lack_tls_and_answer_from_a_procedure() {
     server.stop();
     server.start();
 
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     for (rest, expected) in [("mail", 250), ("mail?ssl-mode=required", 451)] {
         relaunch(&mut node, &sql_keys(&url("mysql", &server, rest), "CALL find()"));
         assert_eq!([ADA, GRACE].map(|user| deliver(&node, user, "one")), [expected; 2], "{rest}");
@@ -140,7 +140,7 @@ fn mariadb_may_lack_tls_and_answer_from_a_procedure() {
 fn a_private_certificate_needs_the_right_issuer_name_and_dates() {
     let entry = "dn: cn=ada,o=mail\nobjectClass: person\nsn: x\n";
     let Some(mut server) = DatabaseProcess::slapd(entry) else { return };
-    let mut node = Node::start();
+    let mut node = Node::prepare();
 
     let mut wrong = Vec::new();
     for (command, trusted, expected) in [
@@ -200,7 +200,7 @@ fn sqlite_in_wal_mode_is_read_in_a_directory_of_another_user() {
     if !has_root() || !has_tool("/usr/bin/sqlite3") {
         return;
     }
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     sql::sqlite(&node, "PRAGMA journal_mode = WAL; CREATE TABLE people AS SELECT 'ada' AS name");
     relaunch(&mut node, &sql_keys("sqlite:users.db", &format!("{EVERYONE} FROM people WHERE name = '%n'")));
     assert_eq!([ADA, GRACE].map(|user| deliver(&node, user, "one")), [250, 550]);

@@ -9,7 +9,7 @@ const USERS: &str = "driver = \"passwd-file\"\npath = \"users\"";
 
 #[test]
 fn a_proxys_fields_admit_only_the_users_of_this_host() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     node.set_users(format!(
         "{ADA}:{{PLAIN}}secret::::::proxy_maybe=y host=192.0.2.9 allow_nets=local,note=app\n\
          {GRACE}:{{PLAIN}}hopper::::::proxy_maybe=y host=192.0.2.10\n"
@@ -23,7 +23,7 @@ fn a_proxys_fields_admit_only_the_users_of_this_host() {
 
 #[test]
 fn a_database_is_asked_only_for_the_names_of_its_filter() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let filtered =
         "driver = \"static\"\npassword = \"common\"\nusername_filter = [\"*@Example.org\", \"!grace@*\"]";
     use_keys(&mut node, &format!("{filtered}\n[[auth.passdb]]\n{USERS}"));
@@ -40,7 +40,7 @@ fn a_database_is_asked_only_for_the_names_of_its_filter() {
 
 #[test]
 fn each_service_can_have_its_own_deny_file() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     node.write("deny/users.imap", &format!("{GRACE}\n"));
     let deny =
         format!("driver = \"passwd-file\"\ndeny = true\npath_pattern = {:?}", node.path("deny/users.%s"));
@@ -53,7 +53,7 @@ fn each_service_can_have_its_own_deny_file() {
 
 #[test]
 fn a_master_can_be_kept_from_locked_users() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     node.set_users(format!("{ADA}:{{PLAIN}}secret::::::\n{GRACE}:{{PLAIN}}hopper::::::nologin\n"));
     node.write("masters", "admin@example.org:{PLAIN}key\n");
     use_keys(
@@ -95,11 +95,9 @@ fn pop3_can_mark_retrieved_mail_as_seen() {
 
 #[test]
 fn what_dovecot_had_turned_off_can_stay_off() {
-    let mut node = Node::start();
-    node.restart_adding(
-        "[acl]\nallow_anyone = false\n[sieve]\nrun_personal = false\n\
-         [lmtp]\ndetail_mailbox = true\ncreate_mailboxes = true\ncreate_detail_mailboxes = false",
-    );
+    let sections = "[acl]\nallow_anyone = false\n[sieve]\nrun_personal = false\n\
+         [lmtp]\ndetail_mailbox = true\ncreate_mailboxes = true\ncreate_detail_mailboxes = false";
+    let node = Node::prepare().with_sections(sections).started();
     node.roost_with(&["sieve", "put", ADA, "rules", "--activate"], b"discard;").ok();
     assert_eq!(deliver(&node, "ada+Offers@example.org", "kept"), 250);
     assert_eq!(node.inbox_subjects(ADA), ["kept"]);

@@ -20,7 +20,7 @@ fn directory(others: usize) -> Option<DatabaseProcess> {
 #[test]
 fn a_login_binds_as_the_entry_that_the_filter_finds() {
     let Some(mut server) = directory(600) else { return };
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let filter = "(&(objectClass=inetOrgPerson) \\\n (|(mail=%u)(description=%u)))";
     let text = format!(
         "hosts = {} 127.0.0.1:{}\ntls = yes\ntls_ca_cert_file = {}\nldap_version = 3\nauth_bind = yes\n\
@@ -54,7 +54,7 @@ fn a_login_binds_as_the_entry_that_the_filter_finds() {
 #[test]
 fn a_login_reads_the_hash_or_binds_with_a_dn_template() {
     let Some(server) = directory(0) else { return };
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     node.edit_config("[auth]\n", "[auth]\nusername_format = \"%n\"\n");
     node.edit_config("[mail]\n", "[mail]\naccount_dir = \"{user}\"\n");
     let keys = format!(

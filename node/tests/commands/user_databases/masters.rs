@@ -46,7 +46,7 @@ fn only_a_master_user_logs_in_as_another_user() {
 
 #[test]
 fn a_separate_userdb_decides_homes_and_recipients() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let home = node.path("mail/other");
     add_file(
         &mut node,

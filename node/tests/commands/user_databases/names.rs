@@ -27,7 +27,7 @@ fn old_maildir(node: &Node, path: &str) {
 #[test]
 fn spellings_that_mariadb_equates_are_one_user() {
     let Some(server) = DatabaseProcess::mariadb() else { return };
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     server.sql(&format!(
         "SET NAMES utf8mb4; CREATE TABLE people (email VARCHAR(80) CHARACTER SET utf8mb3, home TEXT);
          INSERT INTO people VALUES ('{ADA}', '{}'), ('{GRACE}', NULL), ('boss@example.org', NULL),
@@ -77,7 +77,7 @@ fn all_names_of_an_ldap_entry_reach_one_mailbox() {
     };
     let people = ["ada", "bob", "eve", "joe"].map(person).concat();
     let Some(server) = DatabaseProcess::slapd(&people) else { return };
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let home = format!("sn=home={}/%$", node.path("mail/people").display());
     let keys = format!(
         "driver = 'ldap'\nurl = 'ldap://127.0.0.1:{}'\ndn = 'cn=roost,o=mail'\ndnpass = '{DB_PASSWORD}'\n\
@@ -218,7 +218,7 @@ const INFO: &str = "info@example.org";
 
 /// A node whose only database has `rows` of an address, a returned name and a home.
 fn node_with_rows(rows: &str, keys: &str) -> Option<Node> {
-    let mut node = has_tool("/usr/bin/sqlite3").then(Node::start)?;
+    let mut node = has_tool("/usr/bin/sqlite3").then(Node::prepare)?;
     let rows = rows.replace('~', node.path("mail").to_str().unwrap());
     sqlite(&node, &format!("CREATE TABLE people (address, user, home); INSERT INTO people VALUES {rows}"));
 
@@ -284,7 +284,7 @@ fn a_failed_listing_covers_the_accounts_and_is_reported() {
 
 #[test]
 fn a_script_that_finds_every_name_does_not_equate_spellings() {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let function = |name| format!("function {name}() return dovecot.auth.PASSDB_RESULT_OK, '' end\n");
     node.write("auth.lua", &["auth_passdb_lookup", "auth_password_verify"].map(function).concat());
     use_keys(&mut node, "driver = 'lua'\npath = 'auth.lua'");

@@ -3,9 +3,7 @@
 use crate::fixtures::node::{ADA, GRACE, Node, eventually, run};
 
 fn node() -> Node {
-    let mut node = Node::start();
-    node.restart_with("[auth]\n", "[auth]\nfailure_delay = \"0s\"\n");
-    node
+    Node::prepare().with_edit("[auth]\n", "[auth]\nfailure_delay = \"0s\"\n").started()
 }
 
 /// True if the user can log in over IMAP.

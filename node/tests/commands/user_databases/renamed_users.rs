@@ -18,7 +18,6 @@ fn inbox(node: &Node, user: &str) -> serde_json::Value {
 #[test]
 fn a_renamed_user_keeps_the_mail_at_both_sites_and_a_new_user_of_the_old_name_cannot_see_it() {
     let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_peers(true);
     for queue_id in ["one", "two"] {
         assert!(a.deliver_to(ADA, queue_id).starts_with("250 "));
     }

@@ -72,7 +72,7 @@ fn compares_passwords(node: &mut Node) {
 
 fn serves_from(mut server: DatabaseProcess, driver: &str, connect: &str) {
     server.sql(SCHEMA);
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     let (port, ca, queries) = (server.port, server.path("ca.pem"), queries(&node));
     let connect = format!("host=127.0.0.1 port={port} user=roost password={DB_PASSWORD} {connect}={ca}");
     use_database(&mut node, "sql", &format!("driver = {driver}\nconnect = \"{connect}\"\n{queries}"));
@@ -99,7 +99,7 @@ fn users_come_from_sqlite() {
     if !has_tool("/usr/bin/sqlite3") {
         return;
     }
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     sqlite(&node, SCHEMA);
     let text = format!(
         "driver = sqlite\nconnect = {}\n{}",
@@ -124,7 +124,7 @@ fn a_silent_server_is_skipped_and_sockets_work() {
     };
     postgres.sql(SCHEMA);
     mariadb.sql(SCHEMA);
-    let (silent, mut node) = (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), Node::start());
+    let (silent, mut node) = (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), Node::prepare());
     write_file(
         &node.path(""),
         "url",
@@ -152,7 +152,7 @@ fn replication_finds_the_accounts_of_a_database_that_cannot_list_users() {
     if !has_tool("/usr/bin/sqlite3") {
         return;
     }
-    let mut sites = crate::fixtures::pair::pair([("", ""), ("", "")]);
+    let mut sites = crate::fixtures::pair::prepared_pair([("", ""), ("", "")]);
     use_sqlite(&mut sites.a);
     use_sqlite(&mut sites.b);
     sites.b.stop();
@@ -171,7 +171,7 @@ fn the_cache_keeps_found_users_until_it_expires() {
     if !has_tool("/usr/bin/sqlite3") {
         return;
     }
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     node.edit_config("[auth]\n", "[auth]\ncache = \"1h\"\n");
     use_sqlite(&mut node);
     assert_eq!((login(&node, ADA, "secret").as_str(), deliver(&node, "new@example.org", "one")), ("OK", 550));

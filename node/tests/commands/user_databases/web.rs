@@ -43,7 +43,7 @@ impl Provider {
 }
 
 fn node_with(keys: &str) -> Node {
-    let mut node = Node::start();
+    let mut node = Node::prepare();
     node.edit_config("\"info\"", "\"trace\"");
     use_keys(&mut node, &format!("{keys}\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\""));
     node

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::fixtures::nodes::{Nodes, user};
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 
 /// Both sites have Ada's mail, and can read the backup that site a has made of it.
 fn saved_pair(role_of_b: &str) -> Pair {
-    let mut sites = pair([("", TO_DIRECTORY), (role_of_b, "")]);
-    sites.b.restart_adding(&format!("[backup]\nto = {:?}", sites.a.path("backup")));
-    sites.a.wait_for_peers(true);
+    let mut sites = prepared_pair([("", TO_DIRECTORY), (role_of_b, "")]);
+    sites.b.add_sections(&format!("[backup]\nto = {:?}", sites.a.path("backup")));
+    start_sites([&mut sites.a, &mut sites.b]);
     as_ada(&sites.a, &[]);
     fill(&sites.a);
     back_up(&sites.a);
@@ -77,11 +77,8 @@ fn a_cluster_restores_the_backup_of_a_single_node_on_all_its_nodes() {
 
     for id in 1..=3 {
         nodes.configure(id, 3, &format!("[backup]\nto = {:?}\n", single.path("backup")));
-        nodes.launch(id);
     }
-    for id in 1..=3 {
-        nodes.wait_ready(id);
-    }
+    nodes.start_all();
     for id in [2, 3] {
         nodes.roost(id, &["restore", "-A"]).ok();
     }

@@ -1,28 +1,25 @@
 //! Failover in a site of three real processes that share one mail tree. Any node accepts any connection.
 
-use std::io::{Read as _, Write as _};
+use std::io::{Read, Write as _};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
-use crate::fixtures::node::{eventually, run};
-use crate::setup::demo::{Demo, converse, is_alive};
+use crate::fixtures::node::converse;
+use crate::fixtures::nodes::{Nodes, user};
 
-const NODES: [usize; 3] = [0, 1, 2];
+const NODES: [usize; 3] = [1, 2, 3];
 
-/// Returns the index of the node that owns the first account, and those of the other two nodes.
-fn owner(demo: &Demo) -> (usize, [usize; 2]) {
-    let words = ["lock", "show", demo.login(0).0, "--json", "--config", demo.config(0)];
-    let owner = eventually("an owner", || run(&words, b"").json()[0]["owner_id"].as_u64());
-    let owner = usize::try_from(owner).unwrap() - 1;
-    (owner, [(owner + 1) % 3, (owner + 2) % 3])
+/// Returns the ID of the node that owns the account, and those of the other two nodes.
+fn owner(nodes: &Nodes) -> (usize, [usize; 2]) {
+    let owner = nodes.owner(1, &user(0));
+    (owner, [owner % 3 + 1, (owner + 1) % 3 + 1])
 }
 
 /// Delivers at a node; panics unless it is acknowledged.
-fn deliver(demo: &Demo, node: usize, token: &str) {
-    let (user, _) = demo.login(0);
+fn deliver(nodes: &Nodes, node: usize, token: &str) {
+    let user = user(0);
     let output = converse(
-        demo.connect_to(node, "lmtp"),
+        nodes.connect(node, "lmtp").unwrap().stream,
         &[
             "LHLO x",
             "MAIL FROM:<>",
@@ -38,12 +35,12 @@ fn deliver(demo: &Demo, node: usize, token: &str) {
 }
 
 /// Returns the UID and subject of each message in INBOX, as seen through this node.
-fn shown(demo: &Demo, node: usize) -> Vec<(u32, String)> {
-    let (user, password) = demo.login(0);
+fn shown(nodes: &Nodes, node: usize) -> Vec<(u32, String)> {
+    let user = user(0);
     let output = converse(
-        demo.connect_to(node, "imap"),
+        nodes.connect(node, "imap").unwrap().stream,
         &[
-            &format!("a LOGIN {user} {password}"),
+            &format!("a LOGIN {user} secret"),
             "b SELECT INBOX",
             "c UID FETCH 1:* (UID BODY.PEEK[HEADER.FIELDS (SUBJECT)])",
             "d LOGOUT",
@@ -60,35 +57,33 @@ fn shown(demo: &Demo, node: usize) -> Vec<(u32, String)> {
 
 #[test]
 fn every_node_shows_the_same_mail_and_killing_the_owner_loses_none() {
-    let demo = Demo::start(&[]);
+    let mut nodes = Nodes::start(1);
     for node in NODES {
-        deliver(&demo, node, &format!("before-{node}"));
+        deliver(&nodes, node, &format!("before-{node}"));
     }
-    let before = shown(&demo, 0);
+    let before = shown(&nodes, 1);
     assert_eq!(before.iter().filter(|(_, subject)| subject.starts_with("before-")).count(), NODES.len());
     for node in NODES {
-        assert_eq!(shown(&demo, node), before, "node {node}");
+        assert_eq!(shown(&nodes, node), before, "node {node}");
     }
     // Commands find the owner from any node.
-    let (owner, others) = owner(&demo);
-    let fetched =
-        run(&["fetch", demo.login(0).0, "uid", "ALL", "--config", demo.config(others[0])], b"").ok();
+    let (owner, others) = owner(&nodes);
+    let fetched = nodes.roost_once(others[0], &["fetch", &user(0), "uid", "ALL"]).ok();
     assert_eq!(fetched.matches("uid: ").count(), before.len());
-    kill(Pid::from_raw(i32::try_from(demo.pid(owner)).unwrap()), Signal::SIGKILL).unwrap();
-    eventually("the owner is dead", || (!is_alive(demo.pid(owner))).then_some(()));
+    nodes.kill(owner);
     // The other nodes hold deliveries until there is a new owner, so none gets a temporary failure.
     for (node, token) in others.into_iter().zip(["after-1", "after-2"]) {
-        deliver(&demo, node, token);
+        deliver(&nodes, node, token);
     }
-    let after = shown(&demo, others[0]);
-    assert_eq!(shown(&demo, others[1]), after);
+    let after = shown(&nodes, others[0]);
+    assert_eq!(shown(&nodes, others[1]), after);
     assert_eq!(&after[..before.len()], &before[..], "existing messages keep their UIDs");
     let new: Vec<&str> = after[before.len()..].iter().map(|(_, subject)| subject.as_str()).collect();
     assert_eq!(new, ["after-1", "after-2"], "each new message is stored once");
 }
 
 /// Reads until `wanted` appears or the connection ends.
-fn read_until(stream: &mut std::net::TcpStream, wanted: &str) -> String {
+fn read_until(stream: &mut impl Read, wanted: &str) -> String {
     let (mut received, mut bytes) = (String::new(), [0; 4096]);
     while !received.contains(wanted) {
         match stream.read(&mut bytes) {
@@ -101,21 +96,20 @@ fn read_until(stream: &mut std::net::TcpStream, wanted: &str) -> String {
 
 #[test]
 fn a_paused_owner_serves_no_stale_data_when_it_resumes() {
-    let demo = Demo::start(&[]);
-    deliver(&demo, 0, "before");
-    let (user, password) = demo.login(0);
-    let (owner, others) = owner(&demo);
-    let mut session = demo.connect_to(owner, "imap");
-    session.write_all(format!("a LOGIN {user} {password}\r\nb SELECT INBOX\r\n").as_bytes()).unwrap();
+    let nodes = Nodes::start(1);
+    deliver(&nodes, 1, "before");
+    let user = user(0);
+    let (owner, others) = owner(&nodes);
+    let mut session = nodes.connect(owner, "imap").unwrap().stream;
+    session.write_all(format!("a LOGIN {user} secret\r\nb SELECT INBOX\r\n").as_bytes()).unwrap();
     assert!(read_until(&mut session, "b OK ").contains("b OK "));
-    let process = Pid::from_raw(i32::try_from(demo.pid(owner)).unwrap());
-    kill(process, Signal::SIGSTOP).unwrap();
+    nodes.signal(owner, Signal::SIGSTOP);
     // This delivery blocks until another node has taken over.
-    deliver(&demo, others[0], "meanwhile");
+    deliver(&nodes, others[0], "meanwhile");
     // Queue commands in the old owner's socket, so that they are the first thing it reads when it resumes.
-    let count = shown(&demo, others[1]).len();
+    let count = shown(&nodes, others[1]).len();
     session.write_all(b"c FETCH 1:* UID\r\nd NOOP\r\n").unwrap();
-    kill(process, Signal::SIGCONT).unwrap();
+    nodes.signal(owner, Signal::SIGCONT);
     let received = read_until(&mut session, "d OK ");
     if let Some((answer, _)) = received.split_once("c OK ") {
         // The session continued at the new owner. The response must show the current state, without a
@@ -125,8 +119,8 @@ fn a_paused_owner_serves_no_stale_data_when_it_resumes() {
         assert!(exists && !answer.contains("[ALERT]"), "{count} messages:\n{received}");
     }
     // The resumed node accepts mail again, and forwards it to the current owner.
-    deliver(&demo, owner, "after");
-    let views: Vec<_> = NODES.iter().map(|node| shown(&demo, *node)).collect();
+    deliver(&nodes, owner, "after");
+    let views: Vec<_> = NODES.iter().map(|node| shown(&nodes, *node)).collect();
     assert!(views.iter().all(|view| *view == views[0]), "{views:?}");
     let subjects: Vec<&str> = views[0].iter().map(|(_, subject)| subject.as_str()).collect();
     assert!(subjects.ends_with(&["before", "meanwhile", "after"]), "{subjects:?}");

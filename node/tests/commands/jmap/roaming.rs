@@ -1,9 +1,5 @@
 //! A client that changes nodes and sites between requests must keep a correct cache.
 
-use std::net::SocketAddr;
-
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
@@ -11,10 +7,11 @@ use testkit::client::Failure;
 use testkit::client::jmap::Jmap;
 use testkit::client::jmap_cache::JmapCache;
 
-use super::{Calls, Server, text};
+use super::{Calls, Server, WITH_ATTACHMENT, text};
+use crate::fixtures::edge::Edge;
 use crate::fixtures::node::{ADA, TIMEOUT, eventually};
+use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::pair::{addresses, pki, prepared_site, start_sites};
-use crate::setup::demo::Demo;
 
 const MAILBOXES: [&str; 4] = ["INBOX", "One", "Two", "Top/Below"];
 
@@ -222,12 +219,17 @@ pub(super) fn until_served<T>(mut calls: impl FnMut() -> Result<T, Failure>) -> 
 
 #[test]
 fn every_node_and_the_edge_serve_one_account_through_handovers_and_the_loss_of_its_owner() {
-    let demo = Demo::start(&[]);
-    let (user, password) = demo.login(1);
-    let site = &demo.value["sites"][0];
-    let listeners = [&site["edges"][0], &site["nodes"][0], &site["nodes"][1], &site["nodes"][2]];
-    let addresses = listeners.map(|listener| text(&listener["jmap"]).parse::<SocketAddr>().unwrap());
-    let login = |at: usize| Jmap::login(addresses[at], user, password, TIMEOUT);
+    let user = user(0);
+    let mut nodes = Nodes::prepare(3, 3, 1);
+    let [first, second, third] = [1, 2, 3].map(|id| nodes.add_jmap(id));
+    nodes.start_all();
+    for message in ["Subject: one\n\nx\n", "Subject: two\n\nx\n", WITH_ATTACHMENT] {
+        nodes.save(1, &user, message);
+    }
+
+    let edge = Edge::start(&nodes);
+    let addresses = [edge.jmap, first, second, third];
+    let login = |at: usize| Jmap::login(addresses[at], &user, "secret", TIMEOUT);
     let mut cache = JmapCache::default();
     let mut follow = |at: usize| {
         let dropped = until_served(|| {
@@ -242,7 +244,7 @@ fn every_node_and_the_edge_serve_one_account_through_handovers_and_the_loss_of_i
     let large = vec![b'x'; 1 << 20];
     let blob = until_served(|| login(0)?.upload(&large));
     for node in 1..=3 {
-        demo.move_account(user, node);
+        nodes.move_account(&user, node);
         let id = follow(node - 1).remove(0);
         let event = until_served(|| {
             let mut events = login(node % 3 + 1)?;
@@ -255,6 +257,6 @@ fn every_node_and_the_edge_serve_one_account_through_handovers_and_the_loss_of_i
         assert_eq!(until_served(|| login(node - 1)?.download(&blob)), large);
     }
 
-    kill(Pid::from_raw(demo.pid(2) as i32), Signal::SIGKILL).unwrap();
+    nodes.kill(3);
     assert_eq!(follow(0).len(), 3);
 }

@@ -5,8 +5,8 @@ use testkit::client::jmap::{Jmap, strings};
 
 use super::roaming::until_served;
 use super::{Calls, Server, text};
-use crate::fixtures::node::{ADA, GRACE, Node, TIMEOUT, eventually, run};
-use crate::setup::demo::Demo;
+use crate::fixtures::node::{ADA, GRACE, Node, TIMEOUT, eventually};
+use crate::fixtures::two_sites::TwoSites;
 
 /// Grace, whose calls go to Ada's account.
 fn guest(server: &Server, ada: &Jmap) -> Jmap {
@@ -240,20 +240,23 @@ fn a_guests_subscription_survives_the_guests_restore_and_the_owners_rename() {
 
 #[test]
 fn a_guest_subscribes_and_copies_through_a_third_node_and_the_other_site_shows_both() {
-    let demo = Demo::start(&[]);
-    let login = |node: (usize, usize), user: usize| {
-        let (name, password) = demo.login(user);
-        Jmap::login(text(&demo.field(node, "jmap")).parse().unwrap(), name, password, TIMEOUT)
-    };
-    let grant = ["--config", demo.config(0), "acl", "set", ADA, "INBOX", "authenticated", "lookup", "read"];
-    run(&grant, b"").ok();
-    demo.move_account(ADA, 1);
-    demo.move_account(GRACE, 2);
+    let mut sites = TwoSites::prepare();
+    let third_node = sites.a.add_jmap(3);
+    let other_site = testkit::reserve_port();
+    sites.b = sites.b.with_listen(&format!("jmap = \"{other_site}\""));
+    let sites = sites.started();
 
-    let third_node = (0, 2);
-    let shared = until_served(|| login(third_node, 0)).account;
+    for user in [ADA, GRACE] {
+        sites.a.save(1, user, &format!("Subject: for {user}\n\nx\n"));
+    }
+    sites.a.roost(1, &["acl", "set", ADA, "INBOX", "authenticated", "lookup", "read"]).ok();
+    sites.a.move_account(ADA, 1);
+    sites.a.move_account(GRACE, 2);
+
+    let login = |node, user| Jmap::login(node, user, "secret", TIMEOUT);
+    let shared = until_served(|| login(third_node, ADA)).account;
     let call = |node, method: &str, arguments: serde_json::Value| {
-        until_served(|| login(node, 1)?.call(method, arguments.clone()))
+        until_served(|| login(node, GRACE)?.call(method, arguments.clone()))
     };
     let subscribed = json!({ "accountId": shared, "filter": { "isSubscribed": true } });
     assert_eq!(call(third_node, "Mailbox/query", subscribed.clone())["ids"], json!([]));
@@ -270,7 +273,6 @@ fn a_guest_subscribes_and_copies_through_a_third_node_and_the_other_site_shows_b
     let create = json!({ "c": { "id": original["id"], "mailboxIds": { inbox: true } } });
     let copied = call(third_node, "Email/copy", json!({ "fromAccountId": shared, "create": create }));
 
-    let other_site = (1, 0);
     let copy = eventually("site b has the copy", || {
         call(other_site, "Email/get", json!({ "ids": [copied["created"]["c"]["id"]] }))["list"]
             .get(0)

@@ -1,67 +1,66 @@
-//! The demo's edge: sessions through it, and what its process and its certificate cannot do.
+//! An edge: sessions through it, and what its process and its certificate cannot do.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use roost::frontend::edge_protocol::{Credentials, EdgeClient, EdgeRequest, LoginReply, receive, send};
 use rpc::peer::{Channels, EdgeDialer};
 use rpc::relay::{Login, RelayOpen, proxy_session};
 
 use super::{curl, has_landlock};
-use crate::fixtures::node::{ADA, connect_tcp, eventually, run};
-use crate::setup::demo::Demo;
-
-fn edge<'a>(demo: &'a Demo, key: &str) -> &'a str {
-    demo.value["sites"][0]["edges"][0][key].as_str().unwrap()
-}
+use crate::fixtures::edge::Edge;
+use crate::fixtures::node::{connect_tcp, eventually};
+use crate::fixtures::nodes::{Nodes, user};
+use crate::joining::machine::Machine;
 
 #[test]
 fn clients_use_the_edge_through_handovers_and_the_loss_of_a_node() {
-    let demo = Demo::start(&[]);
-    let (user, password) = demo.login(0);
-    for (scheme, path, mechanism) in
-        [("imap", "INBOX;UID=1", "PLAIN"), ("imaps", "INBOX;UID=1", "LOGIN"), ("pop3", "1", "PLAIN")]
-    {
-        let url = format!("{scheme}://{}/{path}", edge(&demo, scheme));
+    let mut nodes = Nodes::start(1);
+    let user = user(0);
+    nodes.save(1, &user, "Subject: one\r\n\r\nx\r\n");
+    let edge = Edge::start(&nodes);
+
+    for (url, mechanism) in [
+        (format!("imap://{}/INBOX;UID=1", edge.imap), "PLAIN"),
+        (format!("imaps://{}/INBOX;UID=1", edge.imaps), "LOGIN"),
+        (format!("pop3://{}/1", edge.pop3), "PLAIN"),
+    ] {
         assert!(
             curl(&[
                 "--ssl-reqd",
                 "--login-options",
                 &format!("AUTH={mechanism}"),
                 "-u",
-                &format!("{user}:{password}"),
+                &format!("{user}:secret"),
                 &url
             ])
             .contains("Subject:")
         );
     }
-    let connect = || connect_tcp(edge(&demo, "imap").parse().unwrap());
+    let connect = || connect_tcp(edge.imap);
     let mut client = connect();
     client.request("a AUTHENTICATE SCRAM-SHA-256 biwsbj1hZGEscj1hYmM=", "+ cj1hYm");
     client.request("*", "a BAD");
     client.request(&format!("a LOGIN {user} wrong"), "a NO [AUTHENTICATIONFAILED]");
-    client.request(&format!("b LOGIN {user} {password}\r\nc SELECT INBOX"), "c OK");
+    client.request(&format!("b LOGIN {user} secret\r\nc SELECT INBOX"), "c OK");
     client.request("d UNAUTHENTICATE", "d BAD");
-    for node in ["1", "2", "3"] {
-        eventually("the move", || {
-            (run(&["--config", demo.config(0), "cluster", "move", user, node], b"").code == 0).then_some(())
-        });
+    for node in nodes.ids() {
+        nodes.move_account(&user, node);
         client.request("e FETCH 1 BODY[]", "e OK");
         // The edge's map is behind, so this login reaches a node that is not the owner.
-        connect().request(&format!("a LOGIN {user} {password}\r\nb SELECT INBOX"), "b OK");
+        connect().request(&format!("a LOGIN {user} secret\r\nb SELECT INBOX"), "b OK");
     }
-    kill(Pid::from_raw(demo.pid(2) as i32), Signal::SIGKILL).unwrap();
+    nodes.kill(3);
     client.read_rest();
     eventually("a login", || {
-        connect().command(&format!("a LOGIN {user} {password}"), "a ").contains("a OK").then_some(())
+        connect().command(&format!("a LOGIN {user} secret"), "a ").contains("a OK").then_some(())
     });
 }
 
 /// The sockets that a process has open.
-fn sockets(pid: u64) -> BTreeSet<PathBuf> {
+fn sockets(pid: u32) -> BTreeSet<PathBuf> {
     let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
     let targets = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
     targets.filter(|target| target.to_string_lossy().starts_with("socket:")).collect()
@@ -70,15 +69,16 @@ fn sockets(pid: u64) -> BTreeSet<PathBuf> {
 #[test]
 fn one_session_after_another_uses_the_same_connections_and_sees_only_its_own_account() {
     const SESSIONS: usize = 30;
-    let demo = Demo::start(&[]);
-    let pid = demo.value["sites"][0]["edges"][0]["pid"].as_u64().unwrap();
+    let nodes = Nodes::start(2);
+    let edge = Edge::start(&nodes);
+    let pid = edge.process.pid();
     let mut seen = sockets(pid);
     let before = seen.len();
 
     for number in 0..SESSIONS {
-        let (user, password) = demo.login(number % 2);
-        let mut client = connect_tcp(edge(&demo, "imap").parse().unwrap());
-        client.request(&format!("a LOGIN {user} {password}"), "a OK");
+        let user = user(number % 2);
+        let mut client = connect_tcp(edge.imap);
+        client.request(&format!("a LOGIN {user} secret"), "a OK");
         let listed = client.command(&format!("b CREATE Of{}-{number}\r\nc LIST \"\" Of*", number % 2), "c ");
         assert!(listed.contains(&format!("-{number}")) && !listed.contains(&format!("Of{}", 1 - number % 2)));
         seen.extend(sockets(pid));
@@ -97,21 +97,24 @@ fn one_session_after_another_uses_the_same_connections_and_sees_only_its_own_acc
 
 #[test]
 fn the_certificate_of_an_edge_opens_no_account() {
-    let demo = Demo::start(&[]);
-    let tls_of = |file: &str| {
+    let mut nodes = Nodes::prepare(2, 2, 1);
+    nodes.start_all();
+    let edge = Edge::start(&nodes);
+
+    let tls_of = |file: &Path| {
         roost::server::peer_listener::tls(
-            &roost::server::load_config(file.as_ref()).unwrap(),
+            &roost::server::load_config(file).unwrap(),
             &nfs_compat::DiskFs::new(),
             &Default::default(),
         )
         .unwrap()
     };
-    let (tls, address) =
-        (tls_of(edge(&demo, "config")), demo.field((0, 0), "peer").as_str().unwrap().to_owned());
+    let tls = tls_of(&edge.config);
+    let address = nodes.peer(1).to_owned();
     let remote = [127, 0, 0, 1].into();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let open = RelayOpen {
-            user: ADA.into(),
+            user: user(0),
             remote,
             tls: true,
             session: "x".into(),
@@ -123,7 +126,7 @@ fn the_certificate_of_an_edge_opens_no_account() {
             hidden_capabilities: Vec::new(),
             known: 0,
         };
-        for (tls, is_node) in [(tls_of(demo.config(1)), true), (tls.clone(), false)] {
+        for (tls, is_node) in [(tls_of(&nodes.path("a2/roost.toml")), true), (tls.clone(), false)] {
             let opened = proxy_session(
                 Channels::new(tls, "a", [(1, address.clone())]).to(1).unwrap(),
                 &open,
@@ -147,7 +150,7 @@ fn the_certificate_of_an_edge_opens_no_account() {
                     &mut stream,
                     &EdgeRequest::Login(
                         client,
-                        Credentials::Password { user: ADA.into(), password: "guess".into() },
+                        Credentials::Password { user: user(0).into(), password: "guess".into() },
                     ),
                 )
                 .await
@@ -162,17 +165,18 @@ fn the_certificate_of_an_edge_opens_no_account() {
 
 #[test]
 fn an_edge_cannot_open_the_mail_tree_and_refuses_the_settings_of_a_node() {
-    let demo = Demo::start(&[]);
-    let file = PathBuf::from(edge(&demo, "config"));
-    let (text, check) =
-        (std::fs::read_to_string(&file).unwrap(), || run(&["config", "check", edge(&demo, "config")], b""));
+    let node = Machine::first();
+    let edge = node.invite("edge");
+    let file = edge.config();
+    let text = edge.config_text();
+    let check = || edge.roost_words(&["config", "check", file.to_str().unwrap()]);
     check().ok();
 
-    let mut issued = std::fs::read_dir(Path::new(demo.config(0)).with_file_name("state/pki")).unwrap();
+    let mut issued = std::fs::read_dir(node.path("state/pki")).unwrap();
     let of_a_node = issued.next().unwrap().unwrap().path();
     let with_a_nodes_certificate = text
         .replace(
-            file.with_file_name("state/node.pem").to_str().unwrap(),
+            edge.path("state/node.pem").to_str().unwrap(),
             of_a_node.with_extension("pem").to_str().unwrap(),
         )
         .replace("pki/node.key", of_a_node.with_extension("key").to_str().unwrap());
@@ -183,23 +187,13 @@ fn an_edge_cannot_open_the_mail_tree_and_refuses_the_settings_of_a_node() {
         std::fs::write(&file, changed).unwrap();
         assert!(check().fails(78).contains(error));
     }
-    // The demo's processes all have one user, so only the sandbox stops this read.
-    let superblock =
-        store::paths::superblock(&file.ancestors().nth(2).unwrap_or(Path::new("/")).join("a/mail"));
+    // Both processes have one user, so only the sandbox stops this read.
+    let superblock = store::paths::superblock(&node.path("mail"));
     std::fs::write(&file, text.replace("[cluster.tls]", &format!("[cluster.tls]\nrevoked = {superblock:?}")))
         .unwrap();
     check().ok();
     if has_landlock() {
-        kill(
-            Pid::from_raw(demo.value["sites"][0]["edges"][0]["pid"].as_i64().unwrap() as i32),
-            Signal::SIGHUP,
-        )
-        .unwrap();
-        eventually("the refusal", || {
-            std::fs::read_to_string(file.with_file_name("log"))
-                .unwrap()
-                .contains("Permission denied")
-                .then_some(())
-        });
+        edge.signal(Signal::SIGHUP);
+        eventually("the refusal", || edge.log().contains("Permission denied").then_some(()));
     }
 }

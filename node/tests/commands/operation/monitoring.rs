@@ -26,7 +26,7 @@ fn the_dashboard_and_the_check_follow_a_cut_link_and_dead_nodes() {
     if !has_tool("/usr/bin/chromium") {
         return;
     }
-    let demo = Demo::start(&[]);
+    let demo = Demo::start();
     let roost = |words: &str| {
         run(&["--config", demo.config(0)].into_iter().chain(words.split(' ')).collect::<Vec<_>>(), b"")
     };

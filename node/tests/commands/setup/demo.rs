@@ -1,22 +1,36 @@
 //! `roost demo`: startup, mail flow and cleanup.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use testkit::settle::{SiteProbe, wait_until_settled};
 
-use crate::fixtures::node::{ROOST, TIMEOUT, eventually, run};
+use crate::fixtures::node::{ROOST, TIMEOUT, converse, eventually, run};
 
 pub(crate) struct Demo {
     child: Child,
-    pub(crate) value: Value,
+    value: Value,
 }
 
 impl Demo {
-    pub(crate) fn start(words: &[&str]) -> Self {
+    /// Starts the demo, and waits until both sites have settled.
+    pub(crate) fn start() -> Self {
+        let demo = Self::start_unsettled(&[]);
+        for site in demo.value["sites"].as_array().unwrap() {
+            let nodes = site["nodes"].as_array().unwrap().iter();
+            let addresses: Vec<_> =
+                nodes.map(|node| node["admin_http"].as_str().unwrap().parse().unwrap()).collect();
+            wait_until_settled(SiteProbe::Http(&addresses)).unwrap();
+        }
+        demo
+    }
+
+    /// Returns as soon as the demo has printed its addresses.
+    fn start_unsettled(words: &[&str]) -> Self {
         let mut child =
             Command::new(ROOST).args(["demo", "--json"]).args(words).stdout(Stdio::piped()).spawn().unwrap();
         let stdout = BufReader::new(child.stdout.as_mut().unwrap());
@@ -56,17 +70,8 @@ impl Demo {
         self.value["sites"][0]["nodes"][node]["config"].as_str().unwrap()
     }
 
-    pub(crate) fn login(&self, account: usize) -> (&str, &str) {
-        let account = &self.value["accounts"][account];
-        (account["user"].as_str().unwrap(), account["password"].as_str().unwrap())
-    }
-
     fn connect(&self, protocol: &str) -> TcpStream {
-        self.connect_to(0, protocol)
-    }
-
-    pub(crate) fn connect_to(&self, node: usize, protocol: &str) -> TcpStream {
-        let address = self.value["sites"][0]["nodes"][node][protocol].as_str();
+        let address = self.node()[protocol].as_str();
         let stream =
             TcpStream::connect(address.unwrap_or_else(|| panic!("{protocol} in {}", self.value))).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -92,16 +97,7 @@ impl Drop for Demo {
     }
 }
 
-/// Sends all lines, and returns everything received until the server closes the connection.
-pub(crate) fn converse(mut stream: TcpStream, lines: &[&str]) -> String {
-    let text: String = lines.iter().map(|line| format!("{line}\r\n")).collect();
-    stream.write_all(text.as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
-}
-
-pub(crate) fn is_alive(pid: u64) -> bool {
+fn is_alive(pid: u64) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     !stat.is_empty() && !stat.contains(") Z ")
 }
@@ -111,7 +107,7 @@ fn the_demo_serves_mail_and_stops_its_nodes_on_sigterm() {
     let parent = tempfile::tempdir().unwrap();
     std::fs::set_permissions(parent.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let directory = parent.path().join("demo");
-    let mut demo = Demo::start(&["--dir", directory.to_str().unwrap()]);
+    let mut demo = Demo::start_unsettled(&["--dir", directory.to_str().unwrap()]);
     let file: Value =
         serde_json::from_str(&std::fs::read_to_string(directory.join("demo.json")).unwrap()).unwrap();
     assert_eq!(file, demo.value);
@@ -157,7 +153,7 @@ fn the_demo_serves_mail_and_stops_its_nodes_on_sigterm() {
 
 #[test]
 fn a_node_does_not_outlive_a_demo_that_was_killed() {
-    let demo = Demo::start(&[]);
+    let demo = Demo::start_unsettled(&[]);
     let pids = demo.pids();
     let config = std::path::PathBuf::from(demo.node()["config"].as_str().unwrap());
     assert!(pids.iter().all(|pid| is_alive(*pid)));
@@ -172,12 +168,12 @@ fn a_demo_takes_the_directory_of_one_that_was_killed_before_it_was_ready() {
     let parent = tempfile::tempdir().unwrap();
     std::fs::set_permissions(parent.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let directory = parent.path().join("demo");
-    let first = Demo::start(&["--dir", directory.to_str().unwrap()]);
+    let first = Demo::start_unsettled(&["--dir", directory.to_str().unwrap()]);
     let pids = first.pids();
     first.signal(Signal::SIGKILL);
     eventually("its nodes end", || (!pids.iter().any(|pid| is_alive(*pid))).then_some(()));
     std::fs::remove_file(directory.join("demo.json")).unwrap();
-    let second = Demo::start(&["--dir", directory.to_str().unwrap()]);
+    let second = Demo::start_unsettled(&["--dir", directory.to_str().unwrap()]);
     let file: Value =
         serde_json::from_str(&std::fs::read_to_string(directory.join("demo.json")).unwrap()).unwrap();
     assert_eq!(file, second.value);
@@ -185,7 +181,7 @@ fn a_demo_takes_the_directory_of_one_that_was_killed_before_it_was_ready() {
 
 #[test]
 fn the_demo_removes_its_temporary_directory() {
-    let mut demo = Demo::start(&[]);
+    let mut demo = Demo::start_unsettled(&[]);
     let config = std::path::PathBuf::from(demo.node()["config"].as_str().unwrap());
     assert!(config.exists());
     demo.signal(Signal::SIGINT);

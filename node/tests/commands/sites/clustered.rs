@@ -1,29 +1,42 @@
-//! Replication between the demo's two sites. Site a has three nodes on one mail tree, and site b has one node
+//! Replication between two sites. Site a has three nodes on one mail tree, and site b has one node
 //! with its own tree.
 
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::os::unix::net::UnixStream;
+use std::time::Instant;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::fixtures::node::{ADA, GRACE, eventually, run};
-use crate::setup::demo::{Demo, converse};
+use crate::fixtures::node::{ADA, GRACE, converse, eventually};
+use crate::fixtures::two_sites::TwoSites;
 
-/// Zero-based site and node indexes of a demo node.
-type DemoNodeIndex = (usize, usize);
-const A1: DemoNodeIndex = (0, 0);
-const A2: DemoNodeIndex = (0, 1);
-const B1: DemoNodeIndex = (1, 0);
+#[derive(Clone, Copy)]
+enum At {
+    /// The node of site a with this ID.
+    SiteA(usize),
+    SiteB,
+}
 
-impl Demo {
-    fn deliver(&self, at: DemoNodeIndex, user: &str, subject: &str) {
+const A1: At = At::SiteA(1);
+const A2: At = At::SiteA(2);
+const B1: At = At::SiteB;
+
+/// Starts both sites, and delivers this many messages for the user at site a.
+fn start(user: &str, messages: usize) -> TwoSites {
+    let sites = TwoSites::prepare().started();
+    for number in 0..messages {
+        sites.deliver(A1, user, &format!("Sample {number}"));
+    }
+    sites
+}
+
+impl TwoSites {
+    fn deliver(&self, at: At, user: &str, subject: &str) {
         self.try_delivery(at, user, subject).unwrap();
     }
 
     /// Fails with the conversation unless the message itself is acknowledged.
-    fn try_delivery(&self, at: DemoNodeIndex, user: &str, subject: &str) -> Result<(), String> {
+    fn try_delivery(&self, at: At, user: &str, subject: &str) -> Result<(), String> {
         let lines = [
             "LHLO x",
             "MAIL FROM:<>",
@@ -37,15 +50,15 @@ impl Demo {
         if after_data.is_some_and(|reply| reply.starts_with("250 2.")) { Ok(()) } else { Err(output) }
     }
 
-    fn connect_at(&self, (site, node): DemoNodeIndex, protocol: &str) -> TcpStream {
-        let address = self.field((site, node), protocol);
-        let stream = TcpStream::connect(address.as_str().unwrap()).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        stream
+    fn connect_at(&self, at: At, protocol: &str) -> UnixStream {
+        match at {
+            At::SiteA(id) => self.a.connect(id, protocol).unwrap().stream,
+            At::SiteB => self.b.connect(protocol).stream,
+        }
     }
 
     /// Returns the UID, flags and subject of each message in the user's INBOX at that node.
-    fn inbox(&self, at: DemoNodeIndex, user: &str) -> Vec<(u64, String, String)> {
+    fn inbox(&self, at: At, user: &str) -> Vec<(u64, String, String)> {
         let fetched = self.roost(at, &["fetch", "--json", user, "uid flags hdr.subject", "mailbox", "INBOX"]);
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let each = fetched.as_array().unwrap().iter().map(|message| {
@@ -55,28 +68,14 @@ impl Demo {
         each.collect()
     }
 
-    fn roost(&self, at: DemoNodeIndex, words: &[&str]) -> Value {
-        let config = self.field(at, "config");
-        let mut all = vec!["--config", config.as_str().unwrap()];
-        all.extend(words);
-        run(&all, b"").json()
+    fn roost(&self, at: At, words: &[&str]) -> Value {
+        match at {
+            At::SiteA(id) => self.a.roost_once(id, words).json(),
+            At::SiteB => self.b.roost(words).json(),
+        }
     }
 
-    /// Makes the node of site a with this id the account's owner.
-    pub(crate) fn move_account(&self, user: &str, node: usize) {
-        let words = ["--config", self.config(0), "cluster", "move", user, &node.to_string()];
-        eventually("the move", || (run(&words, b"").code == 0).then_some(()));
-    }
-
-    /// Returns the index and process ID of the node in site a that owns the user's account.
-    fn owner(&self, user: &str) -> (usize, Pid) {
-        let shown = self.roost(A1, &["lock", "show", "--json", user]);
-        let owner = usize::try_from(shown[0]["owner_id"].as_u64().unwrap()).unwrap() - 1;
-        (owner, Pid::from_raw(i32::try_from(self.pid(owner)).unwrap()))
-    }
-
-    /// Waits until the account's owner, and no other node, says that site b lacks something. A new site balances its
-    /// accounts, so the owner can change at any time.
+    /// Waits until the account's owner, and no other node, says that site b lacks something.
     fn await_lag_at_owner_only(&self, user: &str) {
         eventually("only the owner says that site b lacks something", || {
             let status = self.roost(A1, &["replication", "status", "--json", user]);
@@ -114,17 +113,17 @@ fn subjects(inbox: &[(u64, String, String)]) -> Vec<&str> {
 
 #[test]
 fn mail_flags_and_expunges_replicate_both_ways_with_the_same_uids() {
-    let demo = Demo::start(&[]);
-    let before = demo.converge(GRACE, 3).len();
-    demo.deliver(B1, GRACE, "from b");
-    demo.deliver(A2, GRACE, "from a");
-    let both = demo.converge(GRACE, before + 2);
+    let sites = start(GRACE, 3);
+    let before = sites.converge(GRACE, 3).len();
+    sites.deliver(B1, GRACE, "from b");
+    sites.deliver(A2, GRACE, "from a");
+    let both = sites.converge(GRACE, before + 2);
     let uids: Vec<_> = both.iter().map(|(uid, ..)| *uid).collect();
     assert_eq!(uids, [1, 2, 3, 4, 5], "no message was renumbered");
-    demo.roost(B1, &["flags", "add", "--json", GRACE, "\\Flagged", "uid", "1"]);
-    demo.roost(A1, &["expunge", "--json", GRACE, "uid", "2"]);
+    sites.roost(B1, &["flags", "add", "--json", GRACE, "\\Flagged", "uid", "1"]);
+    sites.roost(A1, &["expunge", "--json", GRACE, "uid", "2"]);
     eventually("what was done at either site is seen at both", || {
-        let [a, b] = [A1, B1].map(|at| demo.inbox(at, GRACE));
+        let [a, b] = [A1, B1].map(|at| sites.inbox(at, GRACE));
         (a == b && a.len() == before + 1 && a[0].1.contains("Flagged")).then_some(())
     });
 }
@@ -132,15 +131,14 @@ fn mail_flags_and_expunges_replicate_both_ways_with_the_same_uids() {
 #[test]
 fn an_idle_client_is_notified_of_mail_delivered_at_the_peer_site() {
     use std::io::{BufRead, BufReader, Write};
-    let demo = Demo::start(&[]);
-    demo.converge(ADA, 1);
-    let (user, password) = demo.login(0);
-    let mut stream = demo.connect_at(B1, "imap");
-    write!(stream, "a LOGIN {user} {password}\r\nb SELECT INBOX\r\nc IDLE\r\n").unwrap();
+    let sites = start(ADA, 1);
+    sites.converge(ADA, 1);
+    let mut stream = sites.connect_at(B1, "imap");
+    write!(stream, "a LOGIN {ADA} secret\r\nb SELECT INBOX\r\nc IDLE\r\n").unwrap();
     let mut lines = BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap);
     lines.find(|line| line.starts_with("+ ")).unwrap();
     let sent = Instant::now();
-    demo.deliver(A1, ADA, "across");
+    sites.deliver(A1, ADA, "across");
     let output = lines.find(|line| line.contains("EXISTS")).unwrap();
     assert_eq!(output, "* 2 EXISTS");
     println!("seen at the other site after {:?}, delivery included", sent.elapsed());
@@ -148,40 +146,35 @@ fn an_idle_client_is_notified_of_mail_delivered_at_the_peer_site() {
 
 #[test]
 fn partitioned_sites_both_accept_mail_and_converge_afterwards() {
-    let demo = Demo::start(&[]);
-    // An owner that takes over during the partition skips UIDs, so the balancer must have no choice.
-    for node in ["1", "2"] {
-        demo.roost(A1, &["cluster", "drain", "--json", node]);
-    }
-    demo.move_account(ADA, 3);
-    demo.converge(ADA, 1);
-    demo.cut_link();
+    let sites = start(ADA, 1);
+    sites.a.move_account(ADA, 3);
+    sites.converge(ADA, 1);
+    sites.cut_link();
     for number in 0..3 {
-        demo.deliver(A1, ADA, &format!("a{number}"));
-        demo.deliver(B1, ADA, &format!("b{number}"));
+        sites.deliver(A1, ADA, &format!("a{number}"));
+        sites.deliver(B1, ADA, &format!("b{number}"));
     }
     // Select INBOX at both sites, which forces each to assign UIDs to its new mail.
-    let (user, password) = demo.login(0);
     for at in [A1, B1] {
-        let status = [&format!("a LOGIN {user} {password}"), "b SELECT INBOX", "c LOGOUT"];
+        let status = [&format!("a LOGIN {ADA} secret"), "b SELECT INBOX", "c LOGOUT"];
         eventually("each site shows what came to it", || {
-            converse(demo.connect_at(at, "imap"), &status).contains("* 4 EXISTS").then_some(())
+            converse(sites.connect_at(at, "imap"), &status).contains("* 4 EXISTS").then_some(())
         });
     }
     // Different flags set on one message at the two sites must both survive.
     for (at, flag) in [(A1, "\\Flagged"), (B1, "\\Seen")] {
-        demo.roost(at, &["flags", "add", "--json", ADA, flag, "uid", "1"]);
+        sites.roost(at, &["flags", "add", "--json", ADA, flag, "uid", "1"]);
     }
-    demo.await_lag_at_owner_only(ADA);
+    sites.await_lag_at_owner_only(ADA);
     let renumbered = || {
-        let stats = demo.roost(B1, &["stats", "--json"]);
+        let stats = sites.roost(B1, &["stats", "--json"]);
         stats["metrics"]["roost_replication_renumbered_total"][""].as_f64().unwrap()
     };
     assert_eq!(renumbered(), 0.0);
-    let at_a = demo.inbox(A1, ADA);
-    demo.roost(B1, &["replication", "resume", "--json", "a"]);
+    let at_a = sites.inbox(A1, ADA);
+    sites.roost(B1, &["replication", "resume", "--json", "a"]);
     let healed = Instant::now();
-    let both = demo.converge(ADA, 7);
+    let both = sites.converge(ADA, 7);
     println!("the same again after {:?}", healed.elapsed());
     let uids: std::collections::BTreeSet<_> = both.iter().map(|(uid, ..)| uid).collect();
     assert_eq!(uids.len(), both.len(), "no UID names two messages");
@@ -194,30 +187,30 @@ fn partitioned_sites_both_accept_mail_and_converge_afterwards() {
 
 #[test]
 fn an_account_that_moves_during_an_outage_is_counted_once_and_sent_afterwards() {
-    let demo = Demo::start(&[]);
-    demo.converge(ADA, 1);
-    demo.cut_link();
-    demo.deliver(A1, ADA, "stranded");
+    let sites = start(ADA, 1);
+    sites.converge(ADA, 1);
+    sites.cut_link();
+    sites.deliver(A1, ADA, "stranded");
 
-    demo.move_account(ADA, 1);
-    demo.await_lag_at_owner_only(ADA);
-    demo.move_account(ADA, 2);
-    demo.await_lag_at_owner_only(ADA);
+    sites.a.move_account(ADA, 1);
+    sites.await_lag_at_owner_only(ADA);
+    sites.a.move_account(ADA, 2);
+    sites.await_lag_at_owner_only(ADA);
 
-    demo.roost(B1, &["replication", "resume", "--json", "a"]);
-    demo.converge(ADA, 2);
+    sites.roost(B1, &["replication", "resume", "--json", "a"]);
+    sites.converge(ADA, 2);
 }
 
 #[test]
 fn a_dead_owners_unsent_changes_are_sent_by_its_successor() {
-    let demo = Demo::start(&[]);
-    demo.converge(ADA, 1);
-    demo.roost(B1, &["replication", "pause", "--json", "a"]);
-    demo.deliver(A1, ADA, "stranded");
-    kill(demo.owner(ADA).1, Signal::SIGKILL).unwrap();
-    demo.roost(B1, &["replication", "resume", "--json", "a"]);
+    let sites = start(ADA, 1);
+    sites.converge(ADA, 1);
+    sites.roost(B1, &["replication", "pause", "--json", "a"]);
+    sites.deliver(A1, ADA, "stranded");
+    sites.a.signal(sites.a.owner(1, ADA), Signal::SIGKILL);
+    sites.roost(B1, &["replication", "resume", "--json", "a"]);
     eventually("it is at site b", || {
-        demo.inbox(B1, ADA).iter().any(|(.., subject)| subject == "stranded").then_some(())
+        sites.inbox(B1, ADA).iter().any(|(.., subject)| subject == "stranded").then_some(())
     });
 }
 
@@ -225,21 +218,21 @@ fn a_dead_owners_unsent_changes_are_sent_by_its_successor() {
 /// peer as behind forever.
 #[test]
 fn an_owner_fenced_while_paused_leaves_replication_to_its_successor() {
-    let demo = Demo::start(&[]);
-    demo.converge(ADA, 1);
-    demo.roost(B1, &["replication", "pause", "--json", "a"]);
-    demo.deliver(A1, ADA, "stranded");
-    let (owner, process) = demo.owner(ADA);
-    kill(process, Signal::SIGSTOP).unwrap();
+    let sites = start(ADA, 1);
+    sites.converge(ADA, 1);
+    sites.roost(B1, &["replication", "pause", "--json", "a"]);
+    sites.deliver(A1, ADA, "stranded");
+    let owner = sites.a.owner(1, ADA);
+    sites.a.signal(owner, Signal::SIGSTOP);
     // A delivery that was already forwarded to the paused node is deferred, and an MTA sends it again.
     eventually("another node has taken over", || {
-        demo.try_delivery((0, (owner + 1) % 3), ADA, "meanwhile").ok()
+        sites.try_delivery(At::SiteA(owner % 3 + 1), ADA, "meanwhile").ok()
     });
-    kill(process, Signal::SIGCONT).unwrap();
-    demo.roost(B1, &["replication", "resume", "--json", "a"]);
-    demo.converge(ADA, 3);
+    sites.a.signal(owner, Signal::SIGCONT);
+    sites.roost(B1, &["replication", "resume", "--json", "a"]);
+    sites.converge(ADA, 3);
     eventually("no node says that site b lacks something", || {
-        let status = demo.roost(A1, &["replication", "status", "--json", ADA]);
+        let status = sites.roost(A1, &["replication", "status", "--json", ADA]);
         let nodes = status.as_array().unwrap();
         let is_level =
             |node: &Value| node["sites"][0]["up"] == true && node["sites"][0]["behind"][0].is_null();
@@ -250,23 +243,19 @@ fn an_owner_fenced_while_paused_leaves_replication_to_its_successor() {
 /// The home site, which assigns the mailbox's UIDs, is up but cannot open this one account.
 #[test]
 fn new_mail_becomes_visible_although_the_home_site_cannot_open_the_account() {
-    let parent = tempfile::tempdir().unwrap();
-    std::fs::set_permissions(parent.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let directory = parent.path().join("demo");
-    let demo = Demo::start(&["--dir", directory.to_str().unwrap()]);
-    let before = demo.converge(GRACE, 3).len();
-    kill(demo.owner(GRACE).1, Signal::SIGKILL).unwrap();
-    let journal = directory.join("a/mail/example.org/grace/.roost/j");
+    let sites = start(GRACE, 3);
+    let before = sites.converge(GRACE, 3).len();
+    sites.a.signal(sites.a.owner(1, GRACE), Signal::SIGKILL);
+    let journal = sites.a.path("mail/example.org/grace/.roost/j");
     std::fs::rename(&journal, journal.with_extension("away")).unwrap();
     std::fs::write(&journal, "no directory").unwrap();
-    demo.deliver(B1, GRACE, "wanted");
-    let (user, password) = demo.login(1);
-    let look = [&format!("a LOGIN {user} {password}"), "b SELECT INBOX", "c LOGOUT"];
+    sites.deliver(B1, GRACE, "wanted");
+    let look = [&format!("a LOGIN {GRACE} secret"), "b SELECT INBOX", "c LOGOUT"];
     let all = format!("* {} EXISTS", before + 1);
     eventually("site b shows what came to it", || {
-        converse(demo.connect_at(B1, "imap"), &look).contains(&all).then_some(())
+        converse(sites.connect_at(B1, "imap"), &look).contains(&all).then_some(())
     });
-    let status = demo.roost(B1, &["replication", "status", "--json"]);
+    let status = sites.roost(B1, &["replication", "status", "--json"]);
     assert_eq!(status[0]["sites"][0]["up"], true, "the site as such is well: {status}");
 }
 
@@ -275,28 +264,25 @@ fn new_mail_becomes_visible_although_the_home_site_cannot_open_the_account() {
 #[test]
 #[ignore = "soak: makes thousands of changes"]
 fn a_peer_behind_the_retained_journal_is_sent_only_the_differences() {
-    let parent = tempfile::tempdir().unwrap();
-    std::fs::set_permissions(parent.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let directory = parent.path().join("demo");
-    let demo = Demo::start(&["--dir", directory.to_str().unwrap()]);
-    let before = demo.converge(GRACE, 3).len();
+    let sites = start(GRACE, 3);
+    let before = sites.converge(GRACE, 3).len();
     for number in 0..20 {
-        demo.deliver(A1, GRACE, &format!("old {number}"));
+        sites.deliver(A1, GRACE, &format!("old {number}"));
     }
-    demo.converge(GRACE, before + 20);
-    demo.roost(B1, &["replication", "pause", "--json", "a"]);
-    demo.deliver(A1, GRACE, "missed");
-    demo.roost(A1, &["expunge", "--json", GRACE, "uid", "5"]);
-    demo.deliver(B1, GRACE, "missed by a");
-    demo.roost(B1, &["expunge", "--json", GRACE, "uid", "6"]);
+    sites.converge(GRACE, before + 20);
+    sites.roost(B1, &["replication", "pause", "--json", "a"]);
+    sites.deliver(A1, GRACE, "missed");
+    sites.roost(A1, &["expunge", "--json", GRACE, "uid", "5"]);
+    sites.deliver(B1, GRACE, "missed by a");
+    sites.roost(B1, &["expunge", "--json", GRACE, "uid", "6"]);
     // After a checkpoint, a new owner starts its own journal segment. The test can then delete the earlier
     // ones.
-    demo.roost(A1, &["index", "rebuild", "--json", GRACE]);
-    let shown = demo.roost(A1, &["lock", "show", "--json", GRACE]);
+    sites.roost(A1, &["index", "rebuild", "--json", GRACE]);
+    let shown = sites.roost(A1, &["lock", "show", "--json", GRACE]);
     let next = shown[0]["owner_id"].as_u64().unwrap() % 3 + 1;
-    demo.roost(A1, &["cluster", "move", "--json", GRACE, &next.to_string()]);
-    demo.deliver(A1, GRACE, "after the move");
-    let mut segments: Vec<_> = std::fs::read_dir(directory.join("a/mail/example.org/grace/.roost/j"))
+    sites.roost(A1, &["cluster", "move", "--json", GRACE, &next.to_string()]);
+    sites.deliver(A1, GRACE, "after the move");
+    let mut segments: Vec<_> = std::fs::read_dir(sites.a.path("mail/example.org/grace/.roost/j"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .collect();
@@ -304,10 +290,10 @@ fn a_peer_behind_the_retained_journal_is_sent_only_the_differences() {
     segments.pop();
     assert!(!segments.is_empty(), "the new owner has no segment of its own");
     segments.iter().for_each(|segment| std::fs::remove_file(segment).unwrap());
-    demo.roost(B1, &["replication", "resume", "--json", "a"]);
-    let both = demo.converge(GRACE, before + 21);
+    sites.roost(B1, &["replication", "resume", "--json", "a"]);
+    let both = sites.converge(GRACE, before + 21);
     let new = ["after the move", "missed", "missed by a"];
     assert!(new.iter().all(|subject| subjects(&both).contains(subject)), "{both:?}");
-    let logs = (1..=3).map(|node| std::fs::read_to_string(directory.join(format!("a{node}/log"))).unwrap());
+    let logs = (1..=3).map(|node| sites.a.log(node));
     assert!(logs.into_iter().any(|log| log.contains("what differs of an account is sent")));
 }

@@ -10,6 +10,22 @@ use crate::cargo;
 use crate::runner::Job;
 
 const LIST: &str = "compat/releases.txt";
+/// The commit of version 0.2.0.
+const V0_2: &str = "e406ce9";
+
+/// The release that a test runs beside this build. The start of the test's name says which.
+#[derive(Clone, Copy)]
+enum Previous {
+    Last,
+    Commit(&'static str),
+}
+
+impl Previous {
+    fn of(job: &Job) -> Option<Self> {
+        let prefixes = [("::the_last_release_", Self::Last), ("::release_0_2_0_", Self::Commit(V0_2))];
+        prefixes.into_iter().find(|(prefix, _)| job.name.contains(prefix)).map(|(_, release)| release)
+    }
+}
 
 /// `cargo xtask release`: records the fixtures of a commit with its own binary, and adds it to the list.
 /// Fixtures that exist are kept.
@@ -28,20 +44,28 @@ pub(crate) fn record(root: &Path, revision: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether a test runs the last release beside this build.
+/// Whether a test runs a release beside this build.
 pub(crate) fn needs_previous(job: &Job) -> bool {
-    job.name.contains("::the_last_release_")
+    Previous::of(job).is_some()
 }
 
-/// Builds the last release if a job needs it, and gives its path to those jobs.
+/// Builds the releases that the jobs need, and gives each job the path of its own.
 pub(crate) fn provide_previous(root: &Path, jobs: &mut [Job]) -> Result<()> {
-    for job in jobs.iter_mut().filter(|job| needs_previous(job)) {
-        let list = fs::read_to_string(root.join(LIST)).with_context(|| format!("cannot read {LIST}"))?;
-        let last = list.lines().map(str::trim).rfind(|line| !line.is_empty() && !line.starts_with('#'));
-        let binary = build(root, last.with_context(|| format!("{LIST} names no release"))?)?;
+    for job in jobs {
+        let binary = match Previous::of(job) {
+            Some(Previous::Last) => build(root, &last_commit(root)?)?,
+            Some(Previous::Commit(commit)) => build(root, commit)?,
+            None => continue,
+        };
         job.environment.insert("ROOST_PREVIOUS_BIN".into(), binary.display().to_string());
     }
     Ok(())
+}
+
+fn last_commit(root: &Path) -> Result<String> {
+    let list = fs::read_to_string(root.join(LIST)).with_context(|| format!("cannot read {LIST}"))?;
+    let last = list.lines().map(str::trim).rfind(|line| !line.is_empty() && !line.starts_with('#'));
+    last.map(str::to_owned).with_context(|| format!("{LIST} names no release"))
 }
 
 /// Returns the binary of a commit. It is built once, with the dev profile, and kept in `target/releases`.

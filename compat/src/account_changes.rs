@@ -1,4 +1,4 @@
-//! Deletions and renames across releases: after an upgrade, beside the last release, and after a rollback to it.
+//! Deletions and renames across releases: after an upgrade, beside a release, and after a rollback to it.
 //!
 //! Each user's first message has the user's name as its subject, so an INBOX shows whose account it is.
 
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::deployment::{ADA, Deployment, GRACE, LARGE, LOVELACE, Layout, Node, PASSWORD, eventually};
 
-/// The binaries of the last release and of this build.
+/// The binaries of a release and of this build.
 pub struct Builds<'a> {
     pub previous: &'a Path,
     pub current: &'a Path,
@@ -38,7 +38,7 @@ pub fn after_upgrade(binary: &Path, release: &Path) -> Result<()> {
     })
 }
 
-/// Runs the last release on the first node and this build on the others, and then upgrades that node.
+/// Runs the release on the first node and this build on the others, and then upgrades that node.
 /// `sites` has the number of nodes of each site.
 pub fn side_by_side(builds: &Builds, sites: &'static [u8]) -> Result<()> {
     run(prepare(builds.previous, sites)?, |deployment| {
@@ -74,6 +74,7 @@ pub fn across_rollback(builds: &Builds) -> Result<()> {
 }
 
 /// Has a rename come up again after the account is deleted, and its former home has gone to the next user.
+/// The release must be 0.2.0, which has no catalog and is sent each change.
 pub fn after_replay(builds: &Builds) -> Result<()> {
     let deployment = prepare(builds.previous, &[1, 1])?;
     let root = deployment.path("data/mail-a").display().to_string();
@@ -81,9 +82,7 @@ pub fn after_replay(builds: &Builds) -> Result<()> {
     std::fs::write(deployment.path("users-a"), &users)?;
 
     // A named home is an absolute path, so the old site needs its own user database.
-    let configuration = deployment.nodes[0].file("toml");
-    let text = std::fs::read_to_string(&configuration)?;
-    std::fs::write(configuration, text.replace("path = \"users\"", "path = \"users-a\""))?;
+    deployment.nodes[0].edit_config("path = \"users\"", "path = \"users-a\"")?;
 
     run(deployment, |deployment| {
         restart(&mut deployment.nodes[1..], builds.current)?;
@@ -193,10 +192,8 @@ pub(crate) fn run(deployment: Deployment, steps: impl FnOnce(&mut Deployment) ->
 
 pub(crate) fn restart(nodes: &mut [Node], binary: &Path) -> Result<()> {
     for node in nodes {
-        node.stop()?;
         node.binary = binary.to_owned();
-        node.start()?;
-        node.wait_until_ready()?;
+        node.restart()?;
     }
     Ok(())
 }

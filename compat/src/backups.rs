@@ -1,4 +1,4 @@
-//! Backup, restore and undo beside the last release, which has none of them.
+//! Backup, restore and undo beside a release that takes no part in them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use crate::account_changes::{Builds, expect, layout, restart, run};
 use crate::deployment::{ADA, Deployment, GRACE, Node, TRY_AGAIN, eventually};
 
-/// Site `a` runs the last release and removes mail. Site `b` brings it back, and in the end restores both sites.
+/// Site `a` runs the release and removes mail. Site `b` brings it back, and in the end restores both sites.
 pub fn beside_a_site(builds: &Builds) -> Result<()> {
     run(Deployment::prepare(builds.previous, layout(&[1, 1]), None, "")?, |deployment| {
         upgrade(&mut deployment.nodes[1..], builds)?;
@@ -42,7 +42,8 @@ pub fn beside_a_site(builds: &Builds) -> Result<()> {
     })
 }
 
-/// One of three nodes runs the last release. A backup says that it lacks that node's accounts until it is upgraded.
+/// One of three nodes runs 0.2.0, which has no backups.
+/// A backup says that it lacks that node's accounts until it is upgraded.
 pub fn beside_a_node(builds: &Builds) -> Result<()> {
     run(Deployment::prepare(builds.previous, layout(&[3]), None, "")?, |deployment| {
         upgrade(&mut deployment.nodes[1..], builds)?;

@@ -2,10 +2,10 @@
 //!
 //! Mail trees and state directories are under `data/`, which a fixture archives. The configuration, the users
 //! and the certificates are regenerated for each run, so a fixture holds no port and nothing that
-//! expires. The configuration uses released keys only.
+//! expires. The configuration uses released keys only. [`crate::joining`] has the other way to set nodes up.
 
 use std::fs::{self};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,6 +17,7 @@ use jepsen::hosts::tool;
 use serde_json::Value;
 use tempfile::TempDir;
 use testkit::client::imap::Imap;
+use testkit::client::jmap::Jmap;
 use testkit::client::lmtp::Lmtp;
 use testkit::process::ServerProcess;
 use testkit::{reserve_port, roost, wait};
@@ -45,6 +46,8 @@ pub(crate) struct Layout {
 pub(crate) struct Deployment {
     /// The nodes of site `a` come first.
     pub(crate) nodes: Vec<Node>,
+    /// Keeps other deployments from the nodes' addresses, if those are fixed. It is dropped after the nodes.
+    pub(crate) address_lock: Option<UdpSocket>,
     directory: TempDir,
 }
 
@@ -54,9 +57,11 @@ pub(crate) struct Node {
     pub(crate) lmtp: SocketAddr,
     pub(crate) managesieve: SocketAddr,
     pub(crate) http: SocketAddr,
-    peer: SocketAddr,
-    site: char,
-    id: u8,
+    pub(crate) jmap: SocketAddr,
+    pub(crate) peer: SocketAddr,
+    pub(crate) site: char,
+    pub(crate) id: u8,
+    pub(crate) config_file: PathBuf,
     pub(crate) binary: PathBuf,
     directory: PathBuf,
     process: Option<ServerProcess>,
@@ -75,6 +80,23 @@ impl Deployment {
         archive: Option<&Path>,
         settings: &str,
     ) -> Result<Self> {
+        let deployment = Self::unconfigured(binary, layout.sites, archive)?;
+        let nodes = &deployment.nodes;
+
+        nodes[0].json("cluster pki init pki")?;
+        for node in nodes {
+            fs::create_dir_all(deployment.path(&format!("data/alternative-{}", node.site)))?;
+            node.json(&format!(
+                "cluster pki issue pki --site {} --node {} --address 127.0.0.1",
+                node.site, node.id
+            ))?;
+            fs::write(&node.config_file, node.configuration(layout, nodes, settings))?;
+        }
+        Ok(deployment)
+    }
+
+    /// Writes only the users, and the data in `archive`. `sites` has the number of nodes of each site.
+    pub(crate) fn unconfigured(binary: &Path, sites: &[u8], archive: Option<&Path>) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("roost-compat-").tempdir()?;
         let at = directory.path();
         fs::set_permissions(at, fs::Permissions::from_mode(0o755))?;
@@ -85,22 +107,11 @@ impl Deployment {
                 ["--no-same-owner".as_ref(), "-xpzf".as_ref(), archive, "-C".as_ref(), &at.join("data")],
             )?;
         }
-        fs::write(
-            at.join("users"),
-            [ADA, GRACE, LARGE, LOVELACE].map(|user| format!("{user}:{{PLAIN}}{PASSWORD}\n")).concat(),
-        )?;
-        let ids = ('a'..).zip(layout.sites).flat_map(|(site, count)| (1..=*count).map(move |id| (site, id)));
+        fs::write(at.join("users"), passwd_file(&[ADA, GRACE, LARGE, LOVELACE]))?;
+
+        let ids = ('a'..).zip(sites).flat_map(|(site, count)| (1..=*count).map(move |id| (site, id)));
         let nodes: Vec<Node> = ids.map(|(site, id)| Node::new(site, id, binary, at)).collect();
-        nodes[0].json("cluster pki init pki")?;
-        for node in &nodes {
-            fs::create_dir_all(at.join(format!("data/alternative-{}", node.site)))?;
-            node.json(&format!(
-                "cluster pki issue pki --site {} --node {} --address 127.0.0.1",
-                node.site, node.id
-            ))?;
-            fs::write(node.file("toml"), node.configuration(layout, &nodes, settings))?;
-        }
-        Ok(Self { nodes, directory })
+        Ok(Self { nodes, address_lock: None, directory })
     }
 
     /// Starts the prepared nodes, and waits until they are ready.
@@ -144,13 +155,29 @@ impl Deployment {
 
 impl Node {
     fn new(site: char, id: u8, binary: &Path, directory: &Path) -> Self {
-        let [imap, pop3, lmtp, managesieve, http, peer] = [(); 6].map(|()| reserve_port());
-        let (binary, directory) = (binary.to_owned(), directory.to_owned());
-        Self { imap, pop3, lmtp, managesieve, http, peer, site, id, binary, directory, process: None }
+        let [imap, pop3, lmtp, managesieve, http, jmap, peer] = [(); 7].map(|()| reserve_port());
+        let config_file = directory.join(format!("{site}{id}.toml"));
+        let binary = binary.to_owned();
+        let directory = directory.to_owned();
+        Self {
+            imap,
+            pop3,
+            lmtp,
+            managesieve,
+            http,
+            jmap,
+            peer,
+            site,
+            id,
+            config_file,
+            binary,
+            directory,
+            process: None,
+        }
     }
 
-    pub(crate) fn file(&self, extension: &str) -> PathBuf {
-        self.directory.join(format!("{}{}.{extension}", self.site, self.id))
+    fn log_file(&self) -> PathBuf {
+        self.directory.join(format!("{}{}.log", self.site, self.id))
     }
 
     fn configuration(&self, layout: Layout, nodes: &[Self], settings: &str) -> String {
@@ -188,14 +215,26 @@ impl Node {
 
     /// Gives the node its site's directory for backups, from its next start on.
     pub(crate) fn enable_backups(&self) -> Result<()> {
-        let text = fs::read_to_string(self.file("toml"))?;
-        Ok(fs::write(self.file("toml"), format!("{text}[backup]\nto = \"data/backup-{}\"\n", self.site))?)
+        self.edit_config("[listen]\n", &format!("[backup]\nto = \"data/backup-{}\"\n[listen]\n", self.site))
+    }
+
+    /// Makes the node serve JMAP with all its capabilities, from its next start on. Its MTA does not exist.
+    pub(crate) fn enable_jmap(&self) -> Result<()> {
+        let mta = reserve_port();
+        let sending = format!("[jmap]\nsubmission = \"{mta}\"\n[sieve]\nsubmission = \"{mta}\"\n");
+        self.edit_config("[listen]\n", &format!("{sending}[listen]\njmap = [\"{}\"]\n", self.jmap))
+    }
+
+    pub(crate) fn edit_config(&self, old: &str, new: &str) -> Result<()> {
+        let text = fs::read_to_string(&self.config_file)?;
+        ensure!(text.contains(old), "the configuration lacks {old:?}:\n{text}");
+        Ok(fs::write(&self.config_file, text.replace(old, new))?)
     }
 
     pub(crate) fn start(&mut self) -> Result<()> {
-        fs::write(self.file("log"), "")?;
+        fs::write(self.log_file(), "")?;
         let mut command = Command::new(&self.binary);
-        self.process = Some(roost::serve(command.env("TZ", "UTC"), &self.file("toml"), &self.file("log"))?);
+        self.process = Some(roost::serve(command.env("TZ", "UTC"), &self.config_file, &self.log_file())?);
         Ok(())
     }
 
@@ -210,6 +249,13 @@ impl Node {
         Ok(())
     }
 
+    /// Stops the node, which makes it write checkpoints, and waits until it is ready again.
+    pub(crate) fn restart(&mut self) -> Result<()> {
+        self.stop()?;
+        self.start()?;
+        self.wait_until_ready()
+    }
+
     fn process(&mut self) -> Result<&mut ServerProcess> {
         self.process.as_mut().context("the node is not running")
     }
@@ -220,7 +266,7 @@ impl Node {
     }
 
     pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.file("log")).unwrap_or_default()
+        fs::read_to_string(self.log_file()).unwrap_or_default()
     }
 
     /// Runs `roost --json` against this node, in the deployment's directory. Spaces separate the words of `line`.
@@ -231,7 +277,7 @@ impl Node {
     /// Like [`Self::run`], without `--json`. The word `''` is an empty argument.
     pub(crate) fn run_plain(&self, line: &str, input: &str) -> Result<ProgramOutput> {
         let mut command = Command::new(&self.binary);
-        command.current_dir(&self.directory).arg("--config").arg(self.file("toml"));
+        command.current_dir(&self.directory).arg("--config").arg(&self.config_file);
         command.args(line.split(' ').map(|word| word.trim_matches('\'')));
         run_with(&mut command, input.as_bytes(), TIMEOUT)
     }
@@ -250,6 +296,12 @@ impl Node {
 
     pub(crate) fn login(&self, user: &str) -> Result<Imap> {
         eventually(&format!("{user} logs in"), || Ok(Imap::login(self.imap, user, PASSWORD, TIMEOUT)?))
+    }
+
+    pub(crate) fn login_by_jmap(&self, user: &str) -> Result<Jmap> {
+        eventually(&format!("{user} logs in by JMAP"), || {
+            Ok(Jmap::login(self.jmap, user, PASSWORD, TIMEOUT)?)
+        })
     }
 
     /// Delivers by LMTP, and retries as an MTA does. The queue id in the message lets the server drop a duplicate.
@@ -286,6 +338,10 @@ impl Node {
     }
 }
 
+pub(crate) fn passwd_file(users: &[&str]) -> String {
+    users.iter().flat_map(|user| [user, ":{PLAIN}", PASSWORD, "\n"]).collect()
+}
+
 pub(crate) fn message(subject: &str) -> String {
     format!(
         "Received: from client.example.net by mx.example.org with ESMTP id Q{subject}; Mon, 1 Jan 2024 12:00:00 +0000\r\n\
@@ -302,6 +358,6 @@ pub(crate) fn eventually<T>(condition: &str, mut attempt: impl FnMut() -> Result
     }
 }
 
-fn is_root() -> bool {
+pub(crate) fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }

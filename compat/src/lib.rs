@@ -13,6 +13,7 @@ mod deployment;
 pub mod facts;
 pub mod interface;
 pub mod jmap;
+mod joining;
 
 use std::path::{Path, PathBuf};
 
@@ -27,6 +28,8 @@ pub fn releases() -> Vec<PathBuf> {
 const V0_1: &str = "91db72a";
 /// The commit of version 0.2.0.
 const V0_2: &str = "e406ce9";
+/// The commit of version 0.3.0.
+const V0_3: &str = "34b0ece";
 
 /// Whether `release` came before the commit `other`. One that is being recorded is not listed yet, and is the newest.
 fn is_before(release: &Path, other: &str) -> bool {

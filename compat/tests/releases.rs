@@ -58,12 +58,21 @@ guards! {
     virtual_mailboxes_keep_their_uids: opens("virtual-mailboxes"),
     renamed_deleted_and_recreated_accounts_stay_so: opens("changed-accounts"),
     a_deletion_that_was_owed_to_a_site_reaches_it: opens("owed-deletion"),
+    a_renamed_account_is_found_in_the_directory_of_its_first_name: opens("catalog"),
+    a_backup_restores_an_empty_site: opens("backup"),
+    an_encrypted_backup_restores_an_empty_site: opens("backup-encrypted"),
+    a_joined_site_keeps_its_members_and_its_arbiter: opens("joined-site"),
+    each_guest_keeps_a_private_seen_flag: opens("private-seen"),
+    jmap_ids_and_states_stay_valid: opens("jmap"),
     commands_and_flags_are_kept: keeps("commands"),
     configuration_keys_and_defaults_are_kept: keeps("configuration"),
     capabilities_are_kept: keeps("capabilities"),
     exit_codes_json_fields_routes_and_metrics_are_kept: keeps("outputs"),
     the_management_api_is_kept: keeps("api"),
     doveadm_output_is_kept: keeps("doveadm"),
+    the_http_api_of_doveadm_is_kept: keeps("doveadm-http"),
+    jmap_routes_and_methods_are_kept: keeps("jmap"),
+    the_commands_that_set_up_sites_are_kept: keeps("setup"),
 }
 
 #[test]
@@ -71,50 +80,38 @@ fn an_upgrade_lists_departed_users_and_follows_userdb_account() -> Result<()> {
     releases().iter().try_for_each(|release| account_changes::after_upgrade(&roost_binary()?, release))
 }
 
-fn with_last_release(test: fn(&Builds) -> Result<()>) -> Result<()> {
+/// The start of a test's name tells `cargo xtask` which release to build.
+fn with_release(test: fn(&Builds) -> Result<()>) -> Result<()> {
     let previous = std::env::var("ROOST_PREVIOUS_BIN")
-        .context("ROOST_PREVIOUS_BIN must name the last release's binary; `cargo xtask soak` sets it")?;
+        .context("ROOST_PREVIOUS_BIN must name the release's binary; `cargo xtask soak` sets it")?;
     test(&Builds { previous: Path::new(&previous), current: &roost_binary()? })
 }
 
-#[test]
-#[ignore = "soak: needs a build of the last release"]
-fn the_last_release_shares_deletions_and_renames_as_a_site() -> Result<()> {
-    with_last_release(|builds| account_changes::side_by_side(builds, &[1, 1]))
+macro_rules! beside_a_release {
+    ($($test:ident: $steps:expr,)*) => {
+        $(#[test]
+        #[ignore = "soak: needs a build of a release"]
+        fn $test() -> Result<()> {
+            with_release($steps)
+        })*
+    };
 }
 
-#[test]
-#[ignore = "soak: needs a build of the last release"]
-fn the_last_release_shares_deletions_and_renames_as_a_node() -> Result<()> {
-    with_last_release(|builds| account_changes::side_by_side(builds, &[3]))
+beside_a_release! {
+    the_last_release_shares_deletions_and_renames_as_a_site: |builds| account_changes::side_by_side(builds, &[1, 1]),
+    the_last_release_shares_deletions_and_renames_as_a_node: |builds| account_changes::side_by_side(builds, &[3]),
+    the_last_release_keeps_deletions_and_renames_after_a_rollback: account_changes::across_rollback,
+    the_last_release_gets_restored_mail_as_a_site: backups::beside_a_site,
+    the_last_release_serves_an_account_that_has_used_jmap: jmap::across_rollback,
 }
 
-#[test]
-#[ignore = "soak: needs a build of the last release"]
-fn the_last_release_keeps_deletions_and_renames_after_a_rollback() -> Result<()> {
-    with_last_release(account_changes::across_rollback)
-}
-
-#[test]
-#[ignore = "soak: needs a build of the last release"]
-fn the_last_release_is_not_sent_a_rename_twice() -> Result<()> {
-    with_last_release(account_changes::after_replay)
-}
-
-#[test]
-#[ignore = "soak: needs a build of the last release"]
-fn the_last_release_gets_restored_mail_as_a_site() -> Result<()> {
-    with_last_release(backups::beside_a_site)
-}
-
-#[test]
-#[ignore = "soak: needs a build of the last release"]
-fn the_last_release_is_not_passed_over_by_a_backup_as_a_node() -> Result<()> {
-    with_last_release(backups::beside_a_node)
-}
-
-#[test]
-#[ignore = "soak: needs a build of the last release"]
-fn the_last_release_serves_an_account_that_has_used_jmap() -> Result<()> {
-    with_last_release(jmap::across_rollback)
+// This release has no catalog, no backups and no change log, so the same steps run other code beside it.
+beside_a_release! {
+    release_0_2_0_shares_deletions_and_renames_as_a_site: |builds| account_changes::side_by_side(builds, &[1, 1]),
+    release_0_2_0_shares_deletions_and_renames_as_a_node: |builds| account_changes::side_by_side(builds, &[3]),
+    release_0_2_0_keeps_deletions_and_renames_after_a_rollback: account_changes::across_rollback,
+    release_0_2_0_gets_restored_mail_as_a_site: backups::beside_a_site,
+    release_0_2_0_serves_an_account_that_has_used_jmap: jmap::across_rollback,
+    release_0_2_0_is_not_sent_a_rename_twice: account_changes::after_replay,
+    release_0_2_0_is_not_passed_over_by_a_backup_as_a_node: backups::beside_a_node,
 }

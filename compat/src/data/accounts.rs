@@ -7,7 +7,7 @@ use testkit::client::imap::Imap;
 use testkit::client::pop3::Pop3;
 
 use super::{Contents, SMALL, view};
-use crate::deployment::{ADA, Deployment, GRACE, LARGE, LOVELACE, Node, TIMEOUT, eventually};
+use crate::deployment::{ADA, Deployment, GRACE, LARGE, LOVELACE, TIMEOUT, eventually};
 use crate::facts::Facts;
 
 pub(super) const HOLDS: Contents = Contents {
@@ -40,7 +40,7 @@ const PROTECTED: [&str; 2] = [LARGE, LOVELACE];
 const PASSWORDS: [(&str, &str); 3] =
     [("phone", "--expires=2099-01-01"), ("printer", "--services=pop3"), ("lost", "--services=imap")];
 
-fn remove_protected_mail(deployment: &Deployment) -> Result<()> {
+fn remove_protected_mail(deployment: &mut Deployment) -> Result<()> {
     let node = &deployment.nodes[0];
     node.json(&format!("hold set {GRACE} --reason settled"))?;
     node.json(&format!("hold release {GRACE}"))?;
@@ -59,9 +59,9 @@ fn remove_protected_mail(deployment: &Deployment) -> Result<()> {
     Ok(())
 }
 
-fn observe_kept_mail(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+fn observe_kept_mail(deployment: &mut Deployment, facts: &mut Facts) -> Result<()> {
     let node = &deployment.nodes[0];
-    add_rows(node, "hold list", &["user", "since", "reason"], facts)?;
+    view::rows(node, "hold list", &["user", "since", "reason"], facts)?;
 
     for user in PROTECTED {
         view::account(node, user, user, facts)?;
@@ -72,20 +72,26 @@ fn observe_kept_mail(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
         ));
 
         node.json(&format!("purge {user}"))?;
-        let directory = deployment.path(user);
-        node.json(&format!("export {user} all --retained --to {}", directory.display()))?;
-        for entry in fs::read_dir(directory)? {
-            let file = entry?.path();
-            if file.extension().is_some_and(|extension| extension == "eml") {
-                facts.add(format!("{user}: the export has BODY {}", view::digest(&fs::read(file)?)));
-            }
+        observe_export(deployment, user, facts)?;
+    }
+    Ok(())
+}
+
+/// The bodies of the visible and the kept mail.
+pub(super) fn observe_export(deployment: &Deployment, user: &str, facts: &mut Facts) -> Result<()> {
+    let directory = deployment.path(user);
+    deployment.nodes[0].json(&format!("export {user} all --retained --to {}", directory.display()))?;
+    for entry in fs::read_dir(directory)? {
+        let file = entry?.path();
+        if file.extension().is_some_and(|extension| extension == "eml") {
+            facts.add(format!("{user}: the export has BODY {}", view::digest(&fs::read(file)?)));
         }
     }
     Ok(())
 }
 
 /// A password is shown only once, so the archive keeps it.
-fn add_passwords(deployment: &Deployment) -> Result<()> {
+fn add_passwords(deployment: &mut Deployment) -> Result<()> {
     let node = &deployment.nodes[0];
     for (label, options) in PASSWORDS {
         let added = node.json(&format!("password add {ADA} {label} {options}"))?;
@@ -97,10 +103,10 @@ fn add_passwords(deployment: &Deployment) -> Result<()> {
     node.json(&format!("password revoke {ADA} lost")).map(drop)
 }
 
-fn observe_passwords(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+fn observe_passwords(deployment: &mut Deployment, facts: &mut Facts) -> Result<()> {
     let node = &deployment.nodes[0];
     view::account(node, ADA, ADA, facts)?;
-    add_rows(node, &format!("password list {ADA}"), &["label", "services", "created", "expires"], facts)?;
+    view::rows(node, &format!("password list {ADA}"), &["label", "services", "created", "expires"], facts)?;
 
     for (label, _) in PASSWORDS {
         let password = fs::read_to_string(deployment.path(&format!("data/{label}")))?;
@@ -112,7 +118,7 @@ fn observe_passwords(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
 }
 
 /// Leaves gaps and an order in the UID maps that a rebuilt map would not have.
-fn use_virtual_mailboxes(deployment: &Deployment) -> Result<()> {
+fn use_virtual_mailboxes(deployment: &mut Deployment) -> Result<()> {
     let mut imap = deployment.nodes[0].login(ADA)?;
     for command in [
         "SELECT Views/Flagged",
@@ -129,7 +135,7 @@ fn use_virtual_mailboxes(deployment: &Deployment) -> Result<()> {
 }
 
 /// Ada's account is renamed and Grace's is deleted, and both names get new users. A third account stays deleted.
-fn change_accounts(deployment: &Deployment) -> Result<()> {
+fn change_accounts(deployment: &mut Deployment) -> Result<()> {
     let [a, _] = deployment.pair()?;
     a.deliver(LARGE, "deleted")?;
     a.login(ADA)?.command(&format!("DELETEACL Projects {GRACE}"))?;
@@ -149,7 +155,7 @@ fn change_accounts(deployment: &Deployment) -> Result<()> {
     Ok(())
 }
 
-fn observe_changed_accounts(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+fn observe_changed_accounts(deployment: &mut Deployment, facts: &mut Facts) -> Result<()> {
     let [a, b] = deployment.pair()?;
     for (site, node) in [("a", a), ("b", b)] {
         for user in [ADA, GRACE, LOVELACE] {
@@ -169,7 +175,7 @@ fn observe_changed_accounts(deployment: &Deployment, facts: &mut Facts) -> Resul
 }
 
 /// Site b has yet to hear of two deletions. Grace's name has a new user, with whom Ada shares a mailbox.
-fn delete_while_paused(deployment: &Deployment) -> Result<()> {
+fn delete_while_paused(deployment: &mut Deployment) -> Result<()> {
     let [a, _] = deployment.pair()?;
     a.deliver(LARGE, "deleted")?;
     a.login(ADA)?.command(&format!("DELETEACL Projects {GRACE}"))?;
@@ -186,7 +192,7 @@ fn delete_while_paused(deployment: &Deployment) -> Result<()> {
     a.json(&format!("acl set {ADA} Sent user={GRACE} lr")).map(drop)
 }
 
-fn observe_owed_deletion(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+fn observe_owed_deletion(deployment: &mut Deployment, facts: &mut Facts) -> Result<()> {
     let [a, b] = deployment.pair()?;
     eventually("replication resumes", || a.json("replication resume b"))?;
     b.wait_for_inbox(GRACE, &["since-the-change"])?;
@@ -199,18 +205,6 @@ fn observe_owed_deletion(deployment: &Deployment, facts: &mut Facts) -> Result<(
         }
         let rights = node.json(&format!("acl rights {ADA} Sent {GRACE}"))?;
         facts.add(format!("site {site}, the new {GRACE} has the rights {rights}"));
-    }
-    Ok(())
-}
-
-/// States the length of the list that a command prints, and these fields of each item.
-fn add_rows(node: &Node, command: &str, fields: &[&str], facts: &mut Facts) -> Result<()> {
-    let list = node.json(command)?;
-    let items = list.as_array().context("no list")?;
-    facts.add(format!("`{command}` has {} items", items.len()));
-    for item in items {
-        let values: Vec<String> = fields.iter().map(|field| format!("{field} {}", item[field])).collect();
-        facts.add(format!("`{command}` has {}", values.join(", ")));
     }
     Ok(())
 }

@@ -4,11 +4,17 @@
 //! after it has opened that archive, by the same code that later observes the current build.
 
 mod accounts;
+mod backup;
 mod bucket;
+mod catalog;
+mod jmap;
+mod joined;
 mod populate;
+mod private_seen;
 mod storage;
 mod view;
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -30,29 +36,49 @@ enum Ending {
     Stopped,
     /// By SIGKILL, so the journals hold changes that no other file has yet.
     Killed,
+    /// The mail tree and the state directory are gone, so only a backup has the mail.
+    Lost,
+}
+
+#[derive(Clone, Copy)]
+enum Setup {
+    /// The configuration is written anew for each run.
+    ByHand,
+    /// By `roost init` and `roost join`. The archive has the configuration that they wrote.
+    ByTokens,
 }
 
 /// What a fixture holds, and how to see it.
 struct Contents {
     /// The first release that can write it.
     since: &'static str,
+    setup: Setup,
     /// See [`Deployment::prepare`].
     settings: &'static str,
+    /// Edits each node's configuration, for the keys that `settings` cannot have.
+    configure: fn(&Node) -> Result<()>,
     /// Writes the files that must exist before the first start.
     prepare: fn(&Deployment) -> Result<()>,
-    populate: fn(&Deployment) -> Result<()>,
-    observe: fn(&Deployment, &mut Facts) -> Result<()>,
+    populate: fn(&mut Deployment) -> Result<()>,
+    observe: fn(&mut Deployment, &mut Facts) -> Result<()>,
 }
 
 /// Only the small accounts, which every fixture has.
-const SMALL: Contents =
-    Contents { since: V0_2, settings: "", prepare: |_| Ok(()), populate: |_| Ok(()), observe: observe_site };
+const SMALL: Contents = Contents {
+    since: V0_2,
+    setup: Setup::ByHand,
+    settings: "",
+    configure: |_| Ok(()),
+    prepare: |_| Ok(()),
+    populate: |_| Ok(()),
+    observe: observe_site,
+};
 const PAGED: Contents = Contents { since: V0_1, populate: populate::paged_account, ..SMALL };
 const RAFT_SNAPSHOT: Contents = Contents { since: V0_1, populate: populate::raft_snapshot, ..SMALL };
 const DIVERGED: Contents =
     Contents { since: V0_1, populate: populate::diverged_sites, observe: observe_sites, ..SMALL };
 
-pub const FIXTURES: [Fixture; 18] = [
+pub const FIXTURES: [Fixture; 24] = [
     Fixture::new("maildir-stopped", &[1], "maildir", Ending::Stopped, PAGED),
     Fixture::new("maildir-killed", &[1], "maildir", Ending::Killed, PAGED),
     Fixture::new("mdbox-stopped", &[1], "mdbox", Ending::Stopped, PAGED),
@@ -71,6 +97,12 @@ pub const FIXTURES: [Fixture; 18] = [
     Fixture::new("virtual-mailboxes", &[1], "maildir", Ending::Stopped, accounts::VIRTUAL_MAILBOXES),
     Fixture::new("changed-accounts", &[1, 1], "maildir", Ending::Stopped, accounts::CHANGED),
     Fixture::new("owed-deletion", &[1, 1], "maildir", Ending::Stopped, accounts::OWED_DELETION),
+    Fixture::new("catalog", &[1], "maildir", Ending::Stopped, catalog::RENAMED),
+    Fixture::new("backup", &[1], "maildir", Ending::Lost, backup::PLAIN),
+    Fixture::new("backup-encrypted", &[1], "mdbox", Ending::Lost, backup::ENCRYPTED),
+    Fixture::new("joined-site", &[3], "maildir", Ending::Stopped, joined::WITH_ARBITER),
+    Fixture::new("private-seen", &[1], "maildir", Ending::Killed, private_seen::SHARED_AND_PUBLIC),
+    Fixture::new("jmap", &[1], "maildir", Ending::Killed, jmap::IDS_AND_STATES),
 ];
 
 impl Fixture {
@@ -117,7 +149,13 @@ impl Fixture {
     fn prepare(&self, binary: &Path, archive: Option<&Path>) -> Result<(Deployment, Option<Bucket>)> {
         let bucket = self.needs_bucket().then(Bucket::start).transpose()?;
         let settings = bucket.as_ref().map(Bucket::settings).unwrap_or_default() + self.contents.settings;
-        Ok((Deployment::prepare(binary, self.layout, archive, &settings)?, bucket))
+        let deployment = match self.contents.setup {
+            Setup::ByHand => Deployment::prepare(binary, self.layout, archive, &settings)?,
+            Setup::ByTokens => joined::prepare(binary, self.layout.sites, archive)?,
+        };
+
+        deployment.nodes.iter().try_for_each(self.contents.configure)?;
+        Ok((deployment, bucket))
     }
 
     fn write_data(&self, binary: &Path, release: &Path) -> Result<()> {
@@ -126,12 +164,17 @@ impl Fixture {
 
         let mut deployment = deployment.launch()?;
         populate::small_accounts(&deployment.nodes[0])?;
-        (self.contents.populate)(&deployment)?;
+        (self.contents.populate)(&mut deployment)?;
 
         for node in &mut deployment.nodes {
             match self.ending {
                 Ending::Stopped => node.stop()?,
-                Ending::Killed => node.kill(),
+                Ending::Killed | Ending::Lost => node.kill(),
+            }
+        }
+        if matches!(self.ending, Ending::Lost) {
+            for directory in ["data/mail-a", "data/state-a1"] {
+                fs::remove_dir_all(deployment.path(directory))?;
             }
         }
         if let Some(bucket) = &bucket {
@@ -153,22 +196,25 @@ impl Fixture {
         if let Some(bucket) = &bucket {
             bucket.upload(&deployment)?;
         }
-        let deployment = deployment.launch()?;
+        let mut deployment = deployment.launch()?;
 
         let mut facts = Facts::default();
-        let observed = (self.contents.observe)(&deployment, &mut facts);
+        let observed = (self.contents.observe)(&mut deployment, &mut facts)
+            .and_then(|()| deployment.nodes.iter().try_for_each(ensure_nothing_healed));
         let logs = || deployment.nodes.iter().map(Node::log).collect::<String>();
         observed.with_context(|| format!("the nodes logged:\n{}", logs()))?;
-        // A build that cannot read a file may rebuild it and show the same mail. That must not pass.
-        for node in &deployment.nodes {
-            let heals = &node.json("stats")?["metrics"]["roost_heals_total"];
-            ensure!(heals.is_null(), "a node treated released data as damaged ({heals}):\n{}", logs());
-        }
         Ok(facts)
     }
 }
 
-fn observe_site(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+/// A build that cannot read a file may rebuild it and show the same mail. That must not pass.
+fn ensure_nothing_healed(node: &Node) -> Result<()> {
+    let heals = &node.json("stats")?["metrics"]["roost_heals_total"];
+    ensure!(heals.is_null(), "a node treated released data as damaged ({heals})");
+    Ok(())
+}
+
+fn observe_site(deployment: &mut Deployment, facts: &mut Facts) -> Result<()> {
     let node = &deployment.nodes[0];
     for user in [ADA, GRACE, LARGE] {
         view::account(node, user, user, facts)?;
@@ -188,7 +234,7 @@ fn observe_site(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
 }
 
 /// The sites were stopped while replication was paused. Each must show its own changes, and then merge the other's.
-fn observe_sites(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+fn observe_sites(deployment: &mut Deployment, facts: &mut Facts) -> Result<()> {
     let [a, b] = deployment.pair()?;
     for (site, node) in [("a", a), ("b", b)] {
         view::account(node, ADA, &format!("site {site}, paused"), facts)?;

@@ -62,7 +62,7 @@ pub(super) fn small_accounts(node: &Node) -> Result<()> {
 }
 
 /// Grows an account until it has a checkpoint and pages, and then changes it again.
-pub(super) fn paged_account(deployment: &Deployment) -> Result<()> {
+pub(super) fn paged_account(deployment: &mut Deployment) -> Result<()> {
     let node = &deployment.nodes[0];
     let mut imap = node.login(LARGE)?;
     // These reach the checkpoint, so that it holds more than messages.
@@ -96,7 +96,7 @@ pub(super) fn paged_account(deployment: &Deployment) -> Result<()> {
 }
 
 /// Commits changes until the voters have a Raft snapshot, and one more so that their logs continue after it.
-pub(super) fn raft_snapshot(deployment: &Deployment) -> Result<()> {
+pub(super) fn raft_snapshot(deployment: &mut Deployment) -> Result<()> {
     let node = &deployment.nodes[0];
     node.deliver(LARGE, "toggled")?;
     let mut imap = node.login(LARGE)?;
@@ -113,7 +113,7 @@ pub(super) fn raft_snapshot(deployment: &Deployment) -> Result<()> {
 }
 
 /// Replicates in both directions, pauses the link, and leaves changes at both sites that the other lacks.
-pub(super) fn diverged_sites(deployment: &Deployment) -> Result<()> {
+pub(super) fn diverged_sites(deployment: &mut Deployment) -> Result<()> {
     let [a, b] = deployment.pair()?;
     a.wait_until_same(ADA, "b")?;
     b.deliver(ADA, "at-b")?;

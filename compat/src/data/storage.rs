@@ -38,14 +38,14 @@ fn make_key(deployment: &Deployment) -> Result<()> {
 }
 
 /// The message spans several blocks of each encoding. The search fills the caches.
-fn add_long_message(deployment: &Deployment) -> Result<()> {
+pub(super) fn add_long_message(deployment: &mut Deployment) -> Result<()> {
     let node = &deployment.nodes[0];
     let text = message("long") + &"One line of a long message.\r\n".repeat(10_000);
     node.json_with(&format!("save {LARGE}"), &text)?;
     node.json(&format!("search {ADA} subject one body one")).map(drop)
 }
 
-fn add_converted_message(deployment: &Deployment) -> Result<()> {
+fn add_converted_message(deployment: &mut Deployment) -> Result<()> {
     add_long_message(deployment)?;
     deployment.nodes[0].json(&format!("convert {LARGE} --to maildir")).map(drop)
 }
@@ -68,7 +68,7 @@ fn write_mboxes(deployment: &Deployment) -> Result<()> {
 }
 
 /// The expunged message stays in its file, and must not come back.
-fn change_mboxes(deployment: &Deployment) -> Result<()> {
+fn change_mboxes(deployment: &mut Deployment) -> Result<()> {
     let node = &deployment.nodes[0];
     node.json(&format!("expunge {LARGE} mailbox INBOX subject expunged"))?;
     append_to_mbox(deployment, "spool", "followed")?;
@@ -76,7 +76,7 @@ fn change_mboxes(deployment: &Deployment) -> Result<()> {
     Ok(())
 }
 
-fn observe_mboxes(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+fn observe_mboxes(deployment: &mut Deployment, facts: &mut Facts) -> Result<()> {
     observe_site(deployment, facts)?;
     append_to_mbox(deployment, "spool", "appended later")?;
     view::counters(&deployment.nodes[0], LARGE, "after the spool file has grown", facts)

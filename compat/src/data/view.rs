@@ -13,10 +13,34 @@ use crate::facts::Facts;
 
 /// A longer list of messages is stated as one digest.
 const LISTED_MAX: usize = 20;
-const MESSAGE_ITEMS: [&str; 6] = ["UID", "MODSEQ", "INTERNALDATE", "SAVEDATE", "RFC822.SIZE", "EMAILID"];
+
+/// What to ask of each mailbox and of each message.
+struct Items {
+    status: &'static str,
+    fetch: &'static [&'static str],
+}
+
+const STORED: Items = Items {
+    status: "MESSAGES UNSEEN UIDVALIDITY UIDNEXT HIGHESTMODSEQ SIZE MAILBOXID",
+    fetch: &["UID", "MODSEQ", "INTERNALDATE", "SAVEDATE", "RFC822.SIZE", "EMAILID"],
+};
+/// A restore takes its mod-sequences and its next UIDs from the clock.
+const RESTORED: Items = Items {
+    status: "MESSAGES UNSEEN UIDVALIDITY SIZE MAILBOXID",
+    fetch: &["UID", "INTERNALDATE", "SAVEDATE", "RFC822.SIZE", "EMAILID"],
+};
 
 /// Records everything that is visible of an account. Each fact starts with `scope`.
 pub(super) fn account(node: &Node, user: &str, scope: &str, facts: &mut Facts) -> Result<()> {
+    account_with(node, user, &STORED, scope, facts)
+}
+
+/// Like [`account`], for one that has just come from a backup.
+pub(super) fn restored_account(node: &Node, user: &str, scope: &str, facts: &mut Facts) -> Result<()> {
+    account_with(node, user, &RESTORED, scope, facts)
+}
+
+fn account_with(node: &Node, user: &str, items: &Items, scope: &str, facts: &mut Facts) -> Result<()> {
     let mut imap = node.login(user)?;
     imap.command("ENABLE CONDSTORE")?;
     let mailboxes = mailboxes(&mut imap)?;
@@ -32,14 +56,13 @@ pub(super) fn account(node: &Node, user: &str, scope: &str, facts: &mut Facts) -
     for mailbox in &mailboxes {
         let name = quoted(mailbox);
         responses(&mut imap, &format!("MYRIGHTS {name}"), "MYRIGHTS", scope, facts)?;
-        if !mailbox.starts_with("shared/") {
-            let items = "MESSAGES UNSEEN UIDVALIDITY UIDNEXT HIGHESTMODSEQ SIZE MAILBOXID";
-            responses(&mut imap, &format!("STATUS {name} ({items})"), "STATUS", scope, facts)?;
+        if !mailbox.starts_with("shared/") && !mailbox.starts_with("Public/") {
+            responses(&mut imap, &format!("STATUS {name} ({})", items.status), "STATUS", scope, facts)?;
             responses(&mut imap, &format!("GETACL {name}"), "ACL", scope, facts)?;
             let command = format!("GETMETADATA {name} (/private/comment /shared/comment)");
             responses(&mut imap, &command, "METADATA", scope, facts)?;
         }
-        add_list(facts, &format!("{scope}: {mailbox}"), messages(&mut imap, mailbox, &MESSAGE_ITEMS)?);
+        add_list(facts, &format!("{scope}: {mailbox}"), messages(&mut imap, mailbox, items.fetch)?);
     }
     imap.logout()?;
     let mut pop3 = Pop3::login(node.pop3, user, PASSWORD, TIMEOUT)?;
@@ -92,15 +115,28 @@ pub(super) fn counters(node: &Node, user: &str, scope: &str, facts: &mut Facts) 
 
 /// The messages of each mailbox, without the mod-sequences and save dates that a site assigns when it merges.
 pub(super) fn contents(node: &Node, user: &str, scope: &str, facts: &mut Facts) -> Result<()> {
+    items(node, user, &["UID", "INTERNALDATE"], scope, facts)
+}
+
+/// States the length of the list that a command prints, and these fields of each item.
+pub(super) fn rows(node: &Node, command: &str, fields: &[&str], facts: &mut Facts) -> Result<()> {
+    let list = node.json(command)?;
+    let items = list.as_array().context("no list")?;
+    facts.add(format!("`{command}` has {} items", items.len()));
+    for item in items {
+        let values: Vec<String> = fields.iter().map(|field| format!("{field} {}", item[field])).collect();
+        facts.add(format!("`{command}` has {}", values.join(", ")));
+    }
+    Ok(())
+}
+
+/// These FETCH items of each message in each mailbox.
+pub(super) fn items(node: &Node, user: &str, items: &[&str], scope: &str, facts: &mut Facts) -> Result<()> {
     let mut imap = node.login(user)?;
     let mailboxes = mailboxes(&mut imap)?;
     facts.add(format!("{scope}: mailboxes {mailboxes:?}"));
     for mailbox in mailboxes {
-        add_list(
-            facts,
-            &format!("{scope}: {mailbox}"),
-            messages(&mut imap, &mailbox, &["UID", "INTERNALDATE"])?,
-        );
+        add_list(facts, &format!("{scope}: {mailbox}"), messages(&mut imap, &mailbox, items)?);
     }
     Ok(imap.logout()?)
 }

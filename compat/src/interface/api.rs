@@ -6,11 +6,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::json;
-use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, TIMEOUT, eventually};
+use crate::deployment::{ADA, Deployment, GRACE, LARGE, Layout, Node, TIMEOUT, eventually};
 use crate::facts::Facts;
 
-const TOKENS: &str = "[api]\ntokens = [{ name = 'panel', token = 'admin-token', scope = 'admin' }, \
-    { name = 'watch', token = 'read-token', scope = 'read' }]";
+pub(super) const TOKENS: &str = "[api]\ntokens = [{ name = 'panel', token = 'admin-token', scope = 'admin' }, \
+    { name = 'watch', token = 'read-token', scope = 'read' }, { name = 'desk', token = 'desk-token', scope = 'helpdesk' }]";
 
 /// The method, the path and the body of each request. `~` stands for Ada's account.
 const REQUESTS: &str = r#"
@@ -20,7 +20,10 @@ GET /accounts?limit=1
 GET /accounts?limit=0
 GET /accounts/nobody@example.org/quota
 GET /no-such-route
+GET /token
+GET /users?matching=ada
 GET ~
+GET ~/activity
 GET ~/quota
 POST ~/quota/recalc
 POST ~/mailboxes {"name": "Old", "special_use": "Archive"}
@@ -49,6 +52,7 @@ POST /restore {"dry_run": true}
 POST ~/replicate
 POST ~/kick
 POST ~/rename {"new_name": "lovelace@example.org"}
+POST /accounts/large@example.org/merge {"into": "grace@example.org"}
 DELETE /accounts/grace@example.org
 POST /nodes/1/lead
 POST /nodes/1/undrain
@@ -68,7 +72,7 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
     deployment.nodes.iter().try_for_each(Node::enable_backups)?;
     let deployment = deployment.launch()?;
     let node = &deployment.nodes[0];
-    for user in [ADA, GRACE] {
+    for user in [ADA, GRACE, LARGE] {
         node.deliver(user, "one")?;
         node.wait_until_same(user, "b")?;
     }
@@ -80,11 +84,19 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
     let mut facts = Facts::default();
     add_description(&send(node, "read-token", "GET /openapi.json")?.body, &mut facts)?;
 
-    // The contents of the two reports depend on the moment.
+    // The contents of the reports depend on the moment.
     for token in ["wrong-token", "read-token"] {
-        for request in ["GET /health", "GET /replication", "POST ~/kick"] {
+        for request in ["GET /health", "GET /replication", "GET ~/placement", "GET ~/activity", "POST ~/kick"]
+        {
             facts.add(format!("`{request}` with {token} returns {}", send(node, token, request)?.status));
         }
+    }
+
+    for request in ["GET /token", "GET ~/activity", "DELETE ~"] {
+        facts.add(format!(
+            "`{request}` with desk-token returns {}",
+            send(node, "desk-token", request)?.status
+        ));
     }
 
     for request in REQUESTS.trim().lines() {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
+use super::DICTIONARY;
 use crate::deployment::{ADA, Deployment, GRACE, Layout, message};
 use crate::facts::Facts;
 
@@ -62,13 +63,36 @@ purge -u ADA
 force-resync -u ADA INBOX
 fts rescan -u ADA
 fts optimize -u ADA
+user *
+user -f home ADA
+user nobody@example.org
+who
+auth cache flush
+log reopen
+mailbox path -u ADA Projects
+move -u ADA Projects mailbox INBOX subject restored
+fetch -u ADA hdr.subject mailbox Projects all
+-f tab fetch -u ADA uid mailbox Projects all
+search -u ADA mailbox INBOX subject restored
+index -u ADA INBOX
+backup -u ADA maildir:BACKUP-of-ada
+sync -1R -u GRACE maildir:BACKUP-of-ada
+mailbox status -u GRACE messages *
+dict set notes shared/colours/ada green
+dict get notes shared/colours/ada
+dict iter notes shared/colours/
+dict unset notes shared/colours/ada
+replicator status
+replicator status *
+service status imap-login
 quota get
 no-such-command
 ";
 
 pub(super) fn observe(binary: &Path) -> Result<Facts> {
     let layout = Layout { sites: &[1], format: "maildir", standby: false };
-    let deployment = Deployment::prepare(binary, layout, None, "[quota]\nrules = ['*:storage=1M']")?;
+    let settings = format!("{DICTIONARY}[quota]\nrules = ['*:storage=1M']");
+    let deployment = Deployment::prepare(binary, layout, None, &settings)?;
     let backup = deployment.path("backup");
     for directory in ["cur", "new", "tmp"] {
         fs::create_dir_all(backup.join(directory))?;
@@ -84,7 +108,9 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
         let ran = deployment.nodes[0].run_plain(&format!("doveadm {typed}"), &input)?;
 
         let code = ran.status.code().context("a signal ended the command")?;
-        facts.add(format!("`{call}` exits with {code} and prints {:?}", String::from_utf8(ran.stdout)?));
+        let printed =
+            String::from_utf8(ran.stdout)?.replace(&*deployment.path("").to_string_lossy(), "DIRECTORY/");
+        facts.add(format!("`{call}` exits with {code} and prints {printed:?}"));
     }
     Ok(facts)
 }

@@ -8,7 +8,7 @@ use crate::deployment::{TIMEOUT, eventually};
 use crate::facts::Facts;
 
 pub(super) fn routes(address: SocketAddr, facts: &mut Facts) -> Result<()> {
-    for route in ["/", "/metrics", "/healthz", "/readyz"] {
+    for route in ["/", "/metrics", "/healthz", "/readyz", "/readyz?for=traffic", "/console"] {
         let response = get(address, route)?;
         let content_type = response.lines().find_map(|line| line.strip_prefix("content-type: "));
         let media_type = content_type.and_then(|value| value.split(';').next()).context("no content type")?;

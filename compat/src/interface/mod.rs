@@ -8,9 +8,12 @@ mod capabilities;
 mod commands;
 mod configuration;
 mod doveadm;
+mod doveadm_http;
 mod http;
+mod jmap;
 mod json;
 mod scenario;
+mod setup;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,7 +21,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::facts::Facts;
-use crate::{V0_1, V0_2, is_before};
+use crate::{V0_1, V0_2, V0_3, is_before};
 
 pub struct InterfacePart {
     pub name: &'static str,
@@ -27,14 +30,20 @@ pub struct InterfacePart {
     observe: fn(&Path) -> Result<Facts>,
 }
 
-pub const PARTS: [InterfacePart; 6] = [
+pub const PARTS: [InterfacePart; 9] = [
     InterfacePart { name: "commands", since: V0_1, observe: commands::observe },
     InterfacePart { name: "configuration", since: V0_1, observe: configuration::observe },
     InterfacePart { name: "capabilities", since: V0_1, observe: capabilities::observe },
     InterfacePart { name: "outputs", since: V0_1, observe: scenario::observe },
     InterfacePart { name: "api", since: V0_2, observe: api::observe },
     InterfacePart { name: "doveadm", since: V0_2, observe: doveadm::observe },
+    InterfacePart { name: "doveadm-http", since: V0_3, observe: doveadm_http::observe },
+    InterfacePart { name: "jmap", since: V0_3, observe: jmap::observe },
+    InterfacePart { name: "setup", since: V0_3, observe: setup::observe },
 ];
+
+/// Settings for a dictionary named `notes`.
+const DICTIONARY: &str = "[[dict]]\nname = 'notes'\ndriver = 'directory'\npath = 'data'\n";
 
 impl InterfacePart {
     /// Whether a release must have this part.

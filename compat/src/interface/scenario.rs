@@ -9,11 +9,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use testkit::client::Wire;
 
-use super::{http, json};
+use super::{DICTIONARY, http, json};
 use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, TIMEOUT, TRY_AGAIN, eventually, message};
 use crate::facts::Facts;
 
 /// Commands about mail, typed at site `a`. In all scripts, `ADA` and `GRACE` stand for users.
+///
+/// What `dsync sync` subscribes to depends on whether both INBOXes have the same UIDVALIDITY. So Grace unsubscribes
+/// before the mirror, which then always has a subscription to report.
 const MAIL: &str = r"
 config check a1.toml
 config show a1.toml
@@ -77,6 +80,7 @@ account accept-loss ADA --dry-run
 release ADA --to mdbox DIRECTORY/released
 dsync plan GRACE --with DIRECTORY/released
 dsync sync GRACE --with DIRECTORY/released
+mailbox unsubscribe GRACE Projects
 dsync mirror GRACE --with DIRECTORY/released
 adopt DIRECTORY/data/mail-a/example.org/grace/mdbox --user GRACE --dry-run
 account list
@@ -90,6 +94,14 @@ export GRACE all --retained --to DIRECTORY/exported
 hold release GRACE
 index text ADA
 convert GRACE --to sdbox
+auth lookup ADA
+auth lookup *@example.org
+auth flush
+activity ADA
+dict set notes shared/colours/ada green
+dict get notes shared/colours/ada
+dict list notes shared/colours/
+dict unset notes shared/colours/ada
 stats
 ";
 
@@ -138,11 +150,10 @@ cluster undrain 3
 
 pub(super) fn observe(binary: &Path) -> Result<Facts> {
     let layout = Layout { sites: &[3, 1], format: "mdbox", standby: true };
-    let deployment = Deployment::prepare(binary, layout, None, "")?;
+    let deployment = Deployment::prepare(binary, layout, None, DICTIONARY)?;
     deployment.nodes.iter().try_for_each(Node::enable_backups)?;
     let mut deployment = deployment.launch()?;
-    let mut scenario =
-        Scenario { directory: deployment.path("").display().to_string(), facts: Facts::default() };
+    let mut scenario = Scenario::new(&deployment);
     let (a, b) = (&deployment.nodes[0], &deployment.nodes[3]);
     for (user, subject) in [(ADA, "one"), (ADA, "two"), (ADA, "three"), (GRACE, "one")] {
         a.deliver(user, subject)?;
@@ -185,12 +196,16 @@ fn exceed_connection_limit(node: &Node) -> Result<()> {
     }
 }
 
-struct Scenario {
+pub(super) struct Scenario {
     directory: String,
-    facts: Facts,
+    pub(super) facts: Facts,
 }
 
 impl Scenario {
+    pub(super) fn new(deployment: &Deployment) -> Self {
+        Self { directory: deployment.path("").display().to_string(), facts: Facts::default() }
+    }
+
     /// Makes site `b` fall behind, and has both sites change one message in conflicting ways.
     fn diverge(&mut self, a: &Node, b: &Node) -> Result<()> {
         a.wait_until_same(ADA, "b")?;
@@ -212,7 +227,7 @@ impl Scenario {
         self.play(b, "replication conflicts ADA")
     }
 
-    fn play(&mut self, node: &Node, script: &str) -> Result<()> {
+    pub(super) fn play(&mut self, node: &Node, script: &str) -> Result<()> {
         for line in script.lines().filter(|line| !line.is_empty()) {
             let typed =
                 line.replace("ADA", ADA).replace("GRACE", GRACE).replace("DIRECTORY/", &self.directory);

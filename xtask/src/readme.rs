@@ -15,7 +15,7 @@ const DEMO_DIR: &str = "/tmp/roost-demo";
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// External programs that the README's commands need.
-const TOOLS: &[&str] = &["swaks", "curl", "python3"];
+const TOOLS: &[&str] = &["curl"];
 
 pub(crate) fn run(root: &Path) -> Result<()> {
     let text = std::fs::read_to_string(root.join("README.md")).context("cannot read README.md")?;

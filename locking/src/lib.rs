@@ -8,6 +8,8 @@
 //! - Drivers: [`server`] (a voter), [`client`] (the API that a node uses) and [`peer`] (the transport).
 //! - [`raft`] adapts OpenRaft to our storage and transport.
 //!
+//! A test that starts a voter belongs in `tests/`. As a unit test, it would compile OpenRaft a second time.
+//!
 //! Terms used throughout:
 //! - *Group 0* is the Raft group that stores sessions and members. It also stores the buckets, unless the
 //!   site has separate *bucket groups*.

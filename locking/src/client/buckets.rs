@@ -297,20 +297,3 @@ impl Locking {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::Options;
-
-    /// Regression test: without a majority, shutdown took five seconds for each requested account.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn waiting_for_a_session_fails_at_once_if_the_voter_has_stopped() {
-        let mut options = Options::new("/state".into(), Arc::new(nfs_compat::SimFs::new(1)), 1, 1, 0);
-        options.local_copy = false;
-        let locking = Locking::start(options).await.unwrap_or_else(|error| panic!("{error}"));
-        locking.voter().shutdown().await;
-        let why = locking.0.shard(0).wait_for_session(SessionId(u64::MAX)).await.unwrap_err().to_string();
-        assert!(why.contains("has stopped"), "{why}");
-    }
-}

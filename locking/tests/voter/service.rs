@@ -423,3 +423,14 @@ async fn a_corrupt_or_stale_local_witness_affects_no_other_witness() {
     }
     locking.shutdown().await;
 }
+
+/// Regression test: without a majority, shutdown took five seconds for each requested account.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_for_a_session_fails_at_once_if_the_voter_has_stopped() {
+    let locking = start(&options_on(&SimFs::new(1))).await;
+    // This closes the session, so a grant waits for one that the group will never have.
+    locking.shutdown().await;
+
+    let why = locking.grant(0).await.expect_err("no session").to_string();
+    assert!(why.contains("this voter has stopped: "), "{why}");
+}

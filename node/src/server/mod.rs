@@ -472,12 +472,10 @@ fn listen(
                     quota_policy::serve_connection(stream, Arc::clone(&node))
                 }))
             }
-            _ => tokio::spawn(listener::serve(
-                bound,
-                protocols::protocol(name, config, &running.services.standby),
-                has_proxy_header,
-                Arc::clone(&front),
-            )),
+            _ => {
+                let protocol = protocols::protocol(name, config, &running.services.standby);
+                Arc::clone(&front).listen(bound, protocol, has_proxy_header)
+            }
         };
     }
 

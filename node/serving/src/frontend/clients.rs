@@ -5,12 +5,13 @@ use std::sync::Arc;
 use auth::LoginContext;
 use futures::future::Either;
 use session::{CloseReason, Connection, SessionActivity};
+use tokio::task::JoinHandle;
 
 use super::backend::Backend;
 use super::connection::ClientConnection;
 use super::jmap::{JmapClient, JmapService};
 use super::lease_loss::ConnectionLease;
-use super::listener::{ClientHandler, ListenerContext, Protocol, connection};
+use super::listener::{self, BoundListener, ClientHandler, ListenerContext, Protocol, connection};
 use super::protocols::SessionAdmitter;
 use super::resume::{ResumeContext, ResumedSession};
 use super::stream::Stream;
@@ -25,6 +26,16 @@ pub struct Frontend {
 }
 
 impl Frontend {
+    /// Runs [`listener::serve`] in a task. Sessions are thus compiled in this crate, and not again in the caller's.
+    pub fn listen(
+        self: Arc<Self>,
+        bound: BoundListener,
+        protocol: Protocol,
+        has_proxy_header: bool,
+    ) -> JoinHandle<()> {
+        tokio::spawn(listener::serve(bound, protocol, has_proxy_header, self))
+    }
+
     pub(super) fn connect(
         &self,
         stream: Stream,

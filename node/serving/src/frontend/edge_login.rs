@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use auth::LoginContext;
 use codec::imap::Tag;
+use futures::future::BoxFuture;
 use session::{
     AuthReply, AuthRequest, BackendReply, BackendRequest, Connection, HandOver, LoggedIn, LoginFailed,
     Password, PendingLogin, RemoteLogin, Session, Ticket,
@@ -29,26 +30,31 @@ type OpenedSession = (Box<dyn Session>, Option<Box<ProxyUpstream>>);
 
 impl Frontend {
     /// Serves the session that an edge's request begins.
-    pub async fn serve_edge(&self, stream: Stream, request: EdgeRequest) -> io::Result<()> {
-        // The edge tries another node when this one closes the connection.
-        let listeners = &self.listeners;
-        if *listeners.stopping.borrow() || listeners.open.load(Ordering::Acquire) >= listeners.connections_max
-        {
-            return Ok(());
-        }
+    pub fn serve_edge(&self, stream: Stream, request: EdgeRequest) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            // The edge tries another node when this one closes the connection.
+            let listeners = &self.listeners;
+            if *listeners.stopping.borrow()
+                || listeners.open.load(Ordering::Acquire) >= listeners.connections_max
+            {
+                return Ok(());
+            }
 
-        match request {
-            EdgeRequest::Login(client, credentials) => {
-                self.serve_edge_client(stream, client, credentials).await
+            match request {
+                EdgeRequest::Login(client, credentials) => {
+                    self.serve_edge_client(stream, client, credentials).await
+                }
+                EdgeRequest::Jmap { client, mechanisms } => {
+                    Box::pin(self.serve_edge_jmap(stream, client, mechanisms)).await
+                }
+                EdgeRequest::Status { .. }
+                | EdgeRequest::Sessions
+                | EdgeRequest::SaslResponse(_)
+                | EdgeRequest::Open { .. } => {
+                    Err(io::Error::other("a session did not start with credentials"))
+                }
             }
-            EdgeRequest::Jmap { client, mechanisms } => {
-                Box::pin(self.serve_edge_jmap(stream, client, mechanisms)).await
-            }
-            EdgeRequest::Status { .. }
-            | EdgeRequest::Sessions
-            | EdgeRequest::SaslResponse(_)
-            | EdgeRequest::Open { .. } => Err(io::Error::other("a session did not start with credentials")),
-        }
+        })
     }
 
     async fn serve_edge_jmap(

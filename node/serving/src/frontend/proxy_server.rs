@@ -13,6 +13,7 @@ use account::Refused;
 use account::api::{Append, NewMessage};
 use auth::UserRecord;
 use codec::imap::Tag;
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use model::ownership::OwnerNode;
 use model::rights::AclPrincipal;
@@ -149,24 +150,29 @@ impl ProxyServer {
     }
 
     /// Serves shared-mailbox sessions that originate on this node, until shutdown.
-    pub async fn serve_local_shared(self: Arc<Self>, mut near: mpsc::UnboundedReceiver<LocalSharedSession>) {
-        while let Some(LocalSharedSession { open, account, user, stream }) = near.recv().await {
-            let admitted = session_start(&open.login).and_then(|(protocol, beginning)| {
-                Ok((protocol, self.build_session(&open, account, user, beginning)?))
-            });
-            let (protocol, admitted) = match admitted {
-                Ok(admitted) => admitted,
-                Err(why) => {
-                    tracing::warn!(user = open.user, ?why, "cannot start a shared-mailbox session");
-                    continue;
-                }
-            };
+    pub fn serve_local_shared(
+        self: Arc<Self>,
+        mut near: mpsc::UnboundedReceiver<LocalSharedSession>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while let Some(LocalSharedSession { open, account, user, stream }) = near.recv().await {
+                let admitted = session_start(&open.login).and_then(|(protocol, beginning)| {
+                    Ok((protocol, self.build_session(&open, account, user, beginning)?))
+                });
+                let (protocol, admitted) = match admitted {
+                    Ok(admitted) => admitted,
+                    Err(why) => {
+                        tracing::warn!(user = open.user, ?why, "cannot start a shared-mailbox session");
+                        continue;
+                    }
+                };
 
-            let admitted = Admitted { edge: self.node, open, protocol, admitted };
-            let this = Arc::clone(&self);
-            let (_, wishes) = watch::channel(None);
-            tokio::spawn(async move { this.serve(admitted, Stream::InProcess(stream), wishes).await });
-        }
+                let admitted = Admitted { edge: self.node, open, protocol, admitted };
+                let this = Arc::clone(&self);
+                let (_, wishes) = watch::channel(None);
+                tokio::spawn(async move { this.serve(admitted, Stream::InProcess(stream), wishes).await });
+            }
+        })
     }
 
     /// Looks up a user whom the front end has authenticated. The user must exist in this node's database too.

@@ -1,4 +1,4 @@
-//! Runs the benchmark of the release build against Debian's Dovecot, and the time limits that the gate does
+//! Runs the benchmark of an optimized build against Debian's Dovecot, and the time limits that the gate does
 //! not enforce.
 
 use std::path::{Path, PathBuf};
@@ -31,8 +31,7 @@ const TIMED: [&str; 14] = [
 ];
 
 pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {
-    let is_profiled = options.iter().any(|option| option.starts_with("--profile"));
-    let server = server_binary(root, if is_profiled { "profiling" } else { "release" })?;
+    let server = server_binary(root, profile(options))?;
     if options.iter().any(|option| option.trim_start_matches("--only=") == "jmap") {
         unpacked::unpack_if_possible(root, &CYRUS)?;
     }
@@ -46,6 +45,18 @@ pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {
     let status = status.context("cannot run the benchmark")?;
     ensure!(status.success(), "the benchmark failed ({status})");
     Ok(())
+}
+
+/// The full benchmark gives the published figures, so it measures the build that packages have.
+fn profile(options: &[&str]) -> &'static str {
+    let has = |name: &str| options.iter().any(|option| option.starts_with(name));
+    if has("--profile") {
+        "profiling"
+    } else if ["--only", "--quick", "--messages", "--list", "--help"].into_iter().any(has) {
+        "release"
+    } else {
+        "dist"
+    }
 }
 
 /// Runs the timed tests one at a time, prints their times, and fails if one reaches its limit.
@@ -75,6 +86,12 @@ pub(crate) fn server_binary(root: &Path, profile: &str) -> Result<PathBuf> {
 }
 
 fn build(root: &Path, profile: &str, package: &str) -> Result<PathBuf> {
-    cargo::run(root, &["build", "--profile", profile, "--package", package])?;
+    let mut arguments = vec!["build", "--profile", profile, "--package", package];
+    // A package has no feature that only tests need. The other profiles share the crates of `cargo build`.
+    if profile != "dist" {
+        arguments.push(crate::features::SELECT);
+    }
+
+    cargo::run(root, &arguments)?;
     Ok(cargo::target_directory(root).join(profile).join(package))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use catalog::coding;
+use futures::future::BoxFuture;
 use rpc::PeerIdentity;
 use rpc::replication::{
     AccountChange, CatalogPage, Handler, InboundCall, Receipt, SiteHeartbeat, StreamOpening, SurveyedAccount,
@@ -47,22 +48,24 @@ impl ReplicationHandler {
         Ok(PeerCall { receiver, replicator, peer })
     }
 
-    async fn run_stream(
-        &self,
-        from: &PeerIdentity,
-        opening: &StreamOpening,
-        call: &mut InboundCall,
-    ) -> Result<(), Receipt> {
-        let PeerCall { receiver, replicator, peer } = self.call_from(from).map_err(refusal)?;
-        let account = receiver.admit(&peer, opening).await?;
-        peer.retry_if_refused(&account);
+    fn run_stream<'a>(
+        &'a self,
+        from: &'a PeerIdentity,
+        opening: &'a StreamOpening,
+        call: &'a mut InboundCall,
+    ) -> BoxFuture<'a, Result<(), Receipt>> {
+        Box::pin(async move {
+            let PeerCall { receiver, replicator, peer } = self.call_from(from).map_err(refusal)?;
+            let account = receiver.admit(&peer, opening).await?;
+            peer.retry_if_refused(&account);
 
-        let offered = crate::wire::decode_version(&opening.seen).ok();
-        let stream = InboundStream { receiver, replicator, account, from: peer, offered };
+            let offered = crate::wire::decode_version(&opening.seen).ok();
+            let stream = InboundStream { receiver, replicator, account, from: peer, offered };
 
-        let ended = stream.run(&mut call.frames, &call.receipts).await;
-        stream.replicator.partial_bodies.lock().abandon(stream.key(), stream.replicator.now_ms());
-        ended
+            let ended = stream.run(&mut call.frames, &call.receipts).await;
+            stream.replicator.partial_bodies.lock().abandon(stream.key(), stream.replicator.now_ms());
+            ended
+        })
     }
 }
 

@@ -101,52 +101,60 @@ impl Handler for ProxyHandler {
 }
 
 impl ProxyServer {
-    async fn admit(self: Arc<Self>, edge: PeerIdentity, open: RelayOpen) -> Result<Serve, Declined> {
-        let services = &self.front.services;
-        let record = self.lookup_user(&open.user).await.map_err(Declined::Unavailable)?;
+    fn admit(
+        self: Arc<Self>,
+        edge: PeerIdentity,
+        open: RelayOpen,
+    ) -> BoxFuture<'static, Result<Serve, Declined>> {
+        Box::pin(async move {
+            let services = &self.front.services;
+            let record = self.lookup_user(&open.user).await.map_err(Declined::Unavailable)?;
 
-        // Check ownership before shutdown. A stopping node that has handed the account over knows the new
-        // owner, and the front end may not.
-        if let Some(version) = self.not_owner(&record, open.known).await {
-            return Err(Declined::NotOwner(version));
-        }
-        if *self.closing.borrow() {
-            return Err(Declined::Unavailable("this node is stopping".into()));
-        }
+            // Check ownership before shutdown. A stopping node that has handed the account over knows the new
+            // owner, and the front end may not.
+            if let Some(version) = self.not_owner(&record, open.known).await {
+                return Err(Declined::NotOwner(version));
+            }
+            if *self.closing.borrow() {
+                return Err(Declined::Unavailable("this node is stopping".into()));
+            }
 
-        if open.login == Login::Jmap {
-            let jmap = Arc::clone(&self.front.jmap);
-            return Ok(Box::new(move |pipe| Box::pin(jmap.serve_other_node(pipe, record, open.remote))));
-        }
+            if open.login == Login::Jmap {
+                let jmap = Arc::clone(&self.front.jmap);
+                let serve: Serve =
+                    Box::new(move |pipe| Box::pin(jmap.serve_other_node(pipe, record, open.remote)));
+                return Ok(serve);
+            }
 
-        let (protocol, beginning) = session_start(&open.login)?;
-        let id = account_id(&record.account);
-        let (account, user) =
-            services.open_for(&record, &open.login).await.map_err(|failed| match failed {
-                LoginFailed::TooManySessions => Declined::TooManySessions,
-                // A handover has just started.
-                LoginFailed::Unavailable(_) if services.is_moving_or_remote(id) => {
-                    Declined::NotOwner(services.router.current_version())
-                }
-                LoginFailed::Unavailable(why) => Declined::Unavailable(why),
-                other @ (LoginFailed::Credentials
-                | LoginFailed::MechanismUnavailable
-                | LoginFailed::PlaintextForbidden) => Declined::Unavailable(format!("{other:?}")),
-            })?;
+            let (protocol, beginning) = session_start(&open.login)?;
+            let id = account_id(&record.account);
+            let (account, user) =
+                services.open_for(&record, &open.login).await.map_err(|failed| match failed {
+                    LoginFailed::TooManySessions => Declined::TooManySessions,
+                    // A handover has just started.
+                    LoginFailed::Unavailable(_) if services.is_moving_or_remote(id) => {
+                        Declined::NotOwner(services.router.current_version())
+                    }
+                    LoginFailed::Unavailable(why) => Declined::Unavailable(why),
+                    other @ (LoginFailed::Credentials
+                    | LoginFailed::MechanismUnavailable
+                    | LoginFailed::PlaintextForbidden) => Declined::Unavailable(format!("{other:?}")),
+                })?;
 
-        let admitted = self.build_session(&open, account, user, beginning)?;
-        let admitted = Admitted { edge: edge.node, open, protocol, admitted };
-        Ok(Box::new(move |pipe| {
-            Box::pin(async move {
-                let by = ByDirection { protocol, direction: "from" };
-                let metrics = &self.front.services.metrics;
-                metrics.forwarded_sessions.get_or_create(&by).inc();
-                metrics.forwarded_sessions_total.get_or_create(&by).inc();
-                let wishes = pipe.end_requests();
-                self.serve(admitted, Stream::Proxied(Box::new(pipe)), wishes).await;
-                metrics.forwarded_sessions.get_or_create(&by).dec();
-            })
-        }))
+            let admitted = self.build_session(&open, account, user, beginning)?;
+            let admitted = Admitted { edge: edge.node, open, protocol, admitted };
+            Ok(Box::new(move |pipe| {
+                Box::pin(async move {
+                    let by = ByDirection { protocol, direction: "from" };
+                    let metrics = &self.front.services.metrics;
+                    metrics.forwarded_sessions.get_or_create(&by).inc();
+                    metrics.forwarded_sessions_total.get_or_create(&by).inc();
+                    let wishes = pipe.end_requests();
+                    self.serve(admitted, Stream::Proxied(Box::new(pipe)), wishes).await;
+                    metrics.forwarded_sessions.get_or_create(&by).dec();
+                })
+            }))
+        })
     }
 
     /// Serves shared-mailbox sessions that originate on this node, until shutdown.

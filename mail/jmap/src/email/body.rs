@@ -2,14 +2,17 @@
 //!
 //! A part's id is its position among the parts that are not multiparts. An attached message is one such part.
 
+use std::collections::BTreeMap;
+
 use message::decode::{TransferEncoding, knows_charset, to_text};
 use message::{Content, Limits, MimePart, decoded_param};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::budget::Budget;
 use super::header::{HeaderProperty, all_fields, lossy};
-use crate::standard::get::check_property_count;
-use crate::{Error, Object, Result};
+use crate::standard::get::distinct_properties;
+use crate::{Error, Result};
 
 /// Each level takes two levels of JSON, which parsers limit.
 const DEPTH_MAX: usize = 40;
@@ -180,9 +183,9 @@ pub(super) struct BodyArguments {
 }
 
 impl BodyArguments {
-    pub(super) fn check(&self) -> Result<()> {
+    pub(super) fn checked(mut self) -> Result<Self> {
+        self.body_properties = self.body_properties.map(distinct_properties).transpose()?;
         let names = self.body_properties.as_deref().unwrap_or_default();
-        check_property_count(names)?;
         let is_known = |name: &str| {
             DEFAULT_PROPERTIES.contains(&name)
                 || matches!(name, "headers" | "subParts")
@@ -190,7 +193,7 @@ impl BodyArguments {
         };
         match names.iter().find(|name| !is_known(name)) {
             Some(unknown) => Err(Error::invalid_arguments(format!("a body part has no property {unknown}"))),
-            None => Ok(()),
+            None => Ok(self),
         }
     }
 }
@@ -202,6 +205,7 @@ pub(super) struct Body<'a> {
     /// The message's own blob.
     blob: &'a str,
     arguments: &'a BodyArguments,
+    budget: &'a Budget,
     leaves: Vec<&'a MimePart>,
     roles: Roles<'a>,
 }
@@ -212,11 +216,12 @@ impl<'a> Body<'a> {
         root: &'a MimePart,
         blob: &'a str,
         arguments: &'a BodyArguments,
+        budget: &'a Budget,
     ) -> Self {
-        Self { wire, root, blob, arguments, leaves: leaves(root), roles: Roles::of(root) }
+        Self { wire, root, blob, arguments, budget, leaves: leaves(root), roles: Roles::of(root) }
     }
 
-    pub(super) fn property(&self, name: &str) -> Value {
+    pub(super) fn property(&self, name: &str) -> Result<Value> {
         let list = |parts: &[&MimePart]| parts.iter().map(|part| self.describe(part)).collect();
         match name {
             "bodyStructure" => self.describe(self.root),
@@ -235,29 +240,29 @@ impl<'a> Body<'a> {
         candidates.position(|leaf| std::ptr::eq(*leaf, part)).map(|position| first + position + 1)
     }
 
-    fn describe(&self, part: &MimePart) -> Value {
-        let mut described: Object = match &self.arguments.body_properties {
-            Some(names) => names.iter().map(|name| (name.clone(), self.part_property(part, name))).collect(),
-            None => DEFAULT_PROPERTIES
-                .iter()
-                .map(|name| ((*name).to_owned(), self.part_property(part, name)))
-                .collect(),
+    fn describe(&self, part: &MimePart) -> Result<Value> {
+        let mut names: Vec<&str> = match &self.arguments.body_properties {
+            Some(names) => names.iter().map(String::as_str).collect(),
+            None => DEFAULT_PROPERTIES.to_vec(),
         };
         // Without its children a multipart says nothing.
-        if matches!(part.content, Content::Multipart(_)) && !described.contains_key("subParts") {
-            described.insert("subParts".to_owned(), self.part_property(part, "subParts"));
+        if matches!(part.content, Content::Multipart(_)) && !names.contains(&"subParts") {
+            names.push("subParts");
         }
-        described.into()
+
+        let members = names.into_iter().map(|name| Ok((name, self.part_property(part, name)?)));
+        Ok(self.budget.object(members)?.into())
     }
 
-    fn part_property(&self, part: &MimePart, name: &str) -> Value {
+    fn part_property(&self, part: &MimePart, name: &str) -> Result<Value> {
         let mime = &part.mime;
         let kind = &mime.content_type;
-        match name {
+        let header = part.header.of(self.wire);
+        let value: Value = match name {
             "partId" => self.part_id(part).map(|id| id.to_string()).into(),
             "blobId" => self.part_id(part).map(|id| format!("{}-{id}", self.blob)).into(),
             "size" => self.part_id(part).map_or(0, |_| decoded_size(part, self.wire)).into(),
-            "headers" => all_fields(part.header.of(self.wire)),
+            "headers" => return all_fields(header, self.budget),
             "name" => name_of(part).into(),
             "type" => format!("{}/{}", lossy(&kind.kind), lossy(&kind.subtype)).to_ascii_lowercase().into(),
             "charset" => kind
@@ -275,15 +280,20 @@ impl<'a> Body<'a> {
             "language" => mime.language.iter().map(|tag| lossy(tag)).collect(),
             "location" => mime.location.as_deref().map(lossy).into(),
             "subParts" => match &part.content {
-                Content::Multipart(children) => children.iter().map(|child| self.describe(child)).collect(),
+                Content::Multipart(children) => {
+                    return children.iter().map(|child| self.describe(child)).collect();
+                }
                 Content::Leaf | Content::Message(_) => Value::Null,
             },
-            _ => HeaderProperty::parse(name)
-                .map_or(Value::Null, |property| property.value(part.header.of(self.wire))),
-        }
+            _ => match HeaderProperty::parse(name) {
+                Some(property) => return property.value(header, self.budget),
+                None => Value::Null,
+            },
+        };
+        self.budget.charge(value)
     }
 
-    fn values(&self) -> Value {
+    fn values(&self) -> Result<Value> {
         let lists = [
             (self.arguments.fetch_text_body_values, &self.roles.text),
             (self.arguments.fetch_html_body_values, &self.roles.html),
@@ -291,12 +301,12 @@ impl<'a> Body<'a> {
         ];
         let wanted = lists.into_iter().filter(|(is_wanted, _)| *is_wanted).flat_map(|(_, parts)| parts);
 
-        let mut values = Object::new();
-        for part in wanted.filter(|part| part.mime.content_type.is_kind("text")) {
-            let id = self.part_id(part).unwrap_or_default().to_string();
-            values.entry(id).or_insert_with(|| self.value(part));
-        }
-        values.into()
+        let texts = wanted.filter(|part| part.mime.content_type.is_kind("text"));
+        let by_id: BTreeMap<String, &MimePart> =
+            texts.map(|part| (self.part_id(part).unwrap_or_default().to_string(), *part)).collect();
+
+        let members = by_id.iter().map(|(id, part)| Ok((id.as_str(), self.budget.charge(self.value(part))?)));
+        Ok(self.budget.object(members)?.into())
     }
 
     fn value(&self, part: &MimePart) -> Value {
@@ -342,7 +352,8 @@ mod tests {
     fn lists(wire: &str) -> [Vec<usize>; 3] {
         let root = parse_message(wire.as_bytes());
         let arguments = BodyArguments::default();
-        let body = Body::new(wire.as_bytes(), &root, "M", &arguments);
+        let budget = Budget::of(&Default::default());
+        let body = Body::new(wire.as_bytes(), &root, "M", &arguments, &budget);
         [&body.roles.text, &body.roles.html, &body.roles.attachments]
             .map(|parts| parts.iter().filter_map(|part| body.part_id(part)).collect())
     }

@@ -3,6 +3,7 @@
 //! A list of messages is served from the index and the field cache. Only the properties with body parts read messages.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use account::{CachedFields, Fields, MessageView, ReadError};
 use message::header::{fields, header_len};
@@ -11,13 +12,13 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::body::{Body, BodyArguments, Roles, parse_message};
+use super::budget::{Budget, Caller};
 use super::header::{HeaderProperty, all_fields, lossy};
 use crate::blob::{message_blob, read_message};
 use crate::index::Email;
-use crate::limits::RESPONSE_BYTES_MAX;
-use crate::standard::get::{Found, GetArguments, check_count, check_property_count};
-use crate::standard::{email_id, object, set_of, utc_date, weight};
-use crate::{Account, Error, ErrorKind, Host, Object, Result, Work};
+use crate::standard::get::{Found, GetArguments, check_count, distinct_properties};
+use crate::standard::{email_id, object, set_of, utc_date};
+use crate::{Account, Error, Host, Object, Result, Work};
 
 const METADATA: [&str; 7] = ["id", "blobId", "threadId", "mailboxIds", "keywords", "size", "receivedAt"];
 const DEFAULT_CONTENT: [&str; 17] = [
@@ -70,6 +71,7 @@ enum Source {
 struct Properties {
     wanted: Vec<(String, Source)>,
     body: BodyArguments,
+    budget: Budget,
 }
 
 /// An Email, and the entry from which it is read.
@@ -81,10 +83,15 @@ pub(super) struct Located {
 }
 
 impl Properties {
-    fn new(names: Option<Vec<String>>, defaults: &[&str], body: BodyArguments) -> Result<Self> {
+    fn new(
+        names: Option<Vec<String>>,
+        defaults: &[&str],
+        body: BodyArguments,
+        caller: &Caller,
+    ) -> Result<Self> {
         let names = names.unwrap_or_else(|| defaults.iter().map(|name| (*name).to_owned()).collect());
-        check_property_count(&names)?;
-        body.check()?;
+        let names = distinct_properties(names)?;
+        let body = body.checked()?;
 
         let source_of = |name: &str| match name {
             _ if METADATA.contains(&name) => Some(Source::Index),
@@ -98,7 +105,7 @@ impl Properties {
             Some(source) => Ok((name, source)),
             None => Err(Error::invalid_arguments(format!("an Email has no property {name}"))),
         });
-        Ok(Self { wanted: wanted.collect::<Result<_>>()?, body })
+        Ok(Self { wanted: wanted.collect::<Result<_>>()?, body, budget: Budget::of(caller) })
     }
 
     fn needs_body(&self) -> bool {
@@ -124,31 +131,37 @@ impl Properties {
     }
 
     /// `metadata` gives the properties that do not come from the message.
-    fn of_message(&self, wire: &[u8], blob: &str, metadata: impl Fn(&str) -> Value) -> Object {
+    fn of_message(&self, wire: &[u8], blob: &str, metadata: impl Fn(&str) -> Value) -> Result<Object> {
+        let budget = &self.budget;
         let root = parse_message(wire);
         let header = root.header.of(wire);
-        let body = Body::new(wire, &root, blob, &self.body);
-        let value = |name: &str, source: &Source| match source {
-            Source::Index => metadata(name),
-            Source::Field(property) => property.value(header),
-            Source::Header => all_fields(header),
-            Source::Preview => message::preview::preview(&root, &mut &*wire).into(),
-            Source::HasAttachment => Roles::of(&root).has_attachment().into(),
+        let body = Body::new(wire, &root, blob, &self.body, budget);
+        self.describe(|name, source| match source {
+            Source::Index => budget.charge(metadata(name)),
+            Source::Field(property) => property.value(header, budget),
+            Source::Header => all_fields(header, budget),
+            Source::Preview => budget.charge(message::preview::preview(&root, &mut &*wire)),
+            Source::HasAttachment => budget.charge(Roles::of(&root).has_attachment()),
             Source::Body => body.property(name),
-        };
-        self.wanted.iter().map(|(name, source)| (name.clone(), value(name, source))).collect()
+        })
     }
 
-    fn of_cached(&self, located: &Located, header: &[u8], cached: Option<&CachedFields>) -> Object {
-        let value = |name: &str, source: &Source| match source {
-            Source::Index => located.metadata(name),
-            Source::Field(property) => property.value(header),
-            Source::Header => all_fields(header),
-            Source::Preview => cached.map(|cached| lossy(cached.preview())).unwrap_or_default().into(),
-            Source::HasAttachment => cached.is_some_and(has_attachment).into(),
-            Source::Body => Value::Null,
-        };
-        self.wanted.iter().map(|(name, source)| (name.clone(), value(name, source))).collect()
+    fn of_cached(&self, located: &Located, header: &[u8], cached: Option<&CachedFields>) -> Result<Object> {
+        let budget = &self.budget;
+        self.describe(|name, source| match source {
+            Source::Index => budget.charge(located.metadata(name)),
+            Source::Field(property) => property.value(header, budget),
+            Source::Header => all_fields(header, budget),
+            Source::Preview => {
+                budget.charge(cached.map(|cached| lossy(cached.preview())).unwrap_or_default())
+            }
+            Source::HasAttachment => budget.charge(cached.is_some_and(has_attachment)),
+            Source::Body => Ok(Value::Null),
+        })
+    }
+
+    fn describe(&self, value: impl Fn(&str, &Source) -> Result<Value>) -> Result<Object> {
+        self.budget.object(self.wanted.iter().map(|(name, source)| Ok((name.as_str(), value(name, source)?))))
     }
 
     /// Passes each Email's properties to `take`. A message whose file is missing looks empty, so that lists still load.
@@ -162,13 +175,13 @@ impl Properties {
             return all.iter().try_for_each(|one| {
                 let wire = unless_gone(read_message(&host.reader()?, one.mailbox, &one.message))?
                     .unwrap_or_default();
-                take(one.id, self.of_message(&wire, &message_blob(one.id), |name| one.metadata(name)))
+                take(one.id, self.of_message(&wire, &message_blob(one.id), |name| one.metadata(name))?)
             });
         }
 
         let wanted = self.cached_fields();
         if wanted == Fields::NONE {
-            return all.iter().try_for_each(|one| take(one.id, self.of_cached(one, b"", None)));
+            return all.iter().try_for_each(|one| take(one.id, self.of_cached(one, b"", None)?));
         }
 
         let reader = host.reader()?;
@@ -189,7 +202,7 @@ impl Properties {
                     .as_ref()
                     .and_then(|cached| cached.header(header_fields).map(Ok).or_else(from_file));
                 let header = header.map(unless_gone).transpose()?.flatten().unwrap_or_default();
-                take(one.id, self.of_cached(one, &header, cached.as_ref()))?;
+                take(one.id, self.of_cached(one, &header, cached.as_ref())?)?;
             }
         }
         Ok(())
@@ -236,21 +249,6 @@ impl Selection {
     }
 }
 
-/// Counts the memory of a response.
-#[derive(Default)]
-struct Budget(usize);
-
-impl Budget {
-    fn spend(&mut self, described: Object) -> Result<Value> {
-        let value = Value::Object(described);
-        self.0 += weight(&value);
-        if self.0 > RESPONSE_BYTES_MAX {
-            return Err(ErrorKind::RequestTooLarge.because("ask for fewer Emails, or set maxBodyValueBytes"));
-        }
-        Ok(value)
-    }
-}
-
 impl Account {
     /// `None` selects all Emails.
     pub(super) async fn select(&self, ids: Option<Vec<String>>) -> Result<Selection> {
@@ -276,16 +274,16 @@ impl Account {
     pub(crate) async fn get_emails(&self, arguments: Arguments) -> Result<Value> {
         let ids = arguments.standard.ids(self)?;
         let defaults = [&METADATA[..], &DEFAULT_CONTENT].concat();
-        let properties = Properties::new(arguments.standard.properties, &defaults, arguments.body)?;
+        let caller = Caller::default();
+        let properties = Properties::new(arguments.standard.properties, &defaults, arguments.body, &caller)?;
         let selection = self.select(ids).await?;
 
         let work = if properties.needs_body() { Work::Read(selection.bytes()) } else { Work::Lookup };
         self.blocking(work, move |host| {
-            let mut budget = Budget::default();
             let mut described = BTreeMap::new();
             properties.read_all(host, &selection.found, |id, mut email| {
                 email.insert("id".to_owned(), id.to_string().into());
-                described.insert(id, budget.spend(email)?);
+                described.insert(id, Value::Object(email));
                 Ok(())
             })?;
 
@@ -307,9 +305,9 @@ impl Account {
     }
 
     pub(crate) async fn parse_emails(&self, arguments: ParseArguments) -> Result<Value> {
+        let caller = Caller::default();
         let properties =
-            std::sync::Arc::new(Properties::new(arguments.properties, &DEFAULT_CONTENT, arguments.body)?);
-        let mut budget = Budget::default();
+            Arc::new(Properties::new(arguments.properties, &DEFAULT_CONTENT, arguments.body, &caller)?);
         let mut parsed = Object::new();
         let mut not_parsable = Vec::new();
         let mut not_found = Vec::new();
@@ -324,10 +322,10 @@ impl Account {
                 continue;
             }
 
-            let properties = std::sync::Arc::clone(&properties);
+            let properties = Arc::clone(&properties);
             let blob = id.clone();
-            let describe = move |_: &dyn Host| Ok(properties.of_blob(&content, &blob));
-            parsed.insert(id, budget.spend(self.blocking(Work::Lookup, describe).await?)?);
+            let describe = move |_: &dyn Host| properties.of_blob(&content, &blob);
+            parsed.insert(id, self.blocking(Work::Lookup, describe).await?.into());
         }
 
         let or_null = |ids: Vec<String>| if ids.is_empty() { Value::Null } else { ids.into() };
@@ -341,7 +339,7 @@ impl Account {
 }
 
 impl Properties {
-    fn of_blob(&self, content: &[u8], blob: &str) -> Object {
+    fn of_blob(&self, content: &[u8], blob: &str) -> Result<Object> {
         self.of_message(&message::wire::convert(content), blob, |name| match name {
             "blobId" => blob.into(),
             "size" => content.len().into(),
@@ -355,7 +353,8 @@ pub(crate) fn describe_message(content: &[u8]) -> Result<Object> {
     let mut body = BodyArguments::default();
     body.fetch_all_body_values = true;
     let names = [&DEFAULT_CONTENT[..], &["bodyStructure", "headers"]].concat();
-    Ok(Properties::new(None, &names, body)?.of_blob(content, "U"))
+    let caller = Caller::default();
+    Properties::new(None, &names, body, &caller)?.of_blob(content, "U")
 }
 
 /// Whether a blob begins with a header field, or with the line that an mbox puts before it.
@@ -363,4 +362,49 @@ pub(super) fn is_message(content: &[u8]) -> bool {
     let start = message::wire::convert(&content[..content.len().min(4096)]);
     let mut all = fields(&start[..header_len(&start)]).skip(start.starts_with(b"From ").into());
     all.next().is_some_and(|field| !field.name.is_empty() && field.name.iter().all(u8::is_ascii_graphic))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn properties(names: &[&str], body: Value, caller: &Caller) -> Properties {
+        Properties::new(None, names, serde_json::from_value(body).unwrap(), caller).unwrap()
+    }
+
+    #[test]
+    fn a_repeated_property_is_computed_once() {
+        let level =
+            |depth| format!("Content-Type: multipart/mixed; boundary=b{depth}x\r\n\r\n--b{depth}x\r\n");
+        let nested: String = (0..39).map(level).collect();
+        let caller = Caller::default();
+        let describe = |names| {
+            let wanted = properties(&["bodyStructure"; 2], json!({ "bodyProperties": names }), &caller);
+            wanted.of_blob(nested.as_bytes(), "U").unwrap()
+        };
+
+        assert_eq!(describe(vec!["subParts", "type", "subParts"]), describe(vec!["type", "subParts"]));
+    }
+
+    #[test]
+    fn a_header_with_very_many_fields_is_refused_while_it_is_described() {
+        let message = format!("{}\r\ntext", "X: a@b\r\n".repeat(250_000));
+        let caller = Caller::default();
+        for (name, body) in [
+            ("headers", json!({})),
+            ("header:X:asAddresses:all", json!({})),
+            ("textBody", json!({ "bodyProperties": ["headers"] })),
+        ] {
+            let refused = properties(&[name], body, &caller).of_blob(message.as_bytes(), "U").unwrap_err();
+            assert_eq!(refused.to_json()["type"], "requestTooLarge", "{name}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_described_for_a_caller_that_has_left() {
+        let wanted = properties(&["subject"], json!({}), &Caller::default());
+        assert!(wanted.of_blob(b"Subject: x\r\n\r\n", "U").is_err());
+    }
 }

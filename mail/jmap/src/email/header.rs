@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use unicode_normalization::UnicodeNormalization as _;
 
+use super::budget::Budget;
+use crate::Result;
+
 const VALUE_BYTES_MAX: usize = 256 << 10;
 const ADDRESSES_MAX: usize = 10_000;
 
@@ -106,12 +109,12 @@ impl HeaderProperty {
         shorthand.or_else(|| Self::parse(property))
     }
 
-    pub(crate) fn value(&self, header: &[u8]) -> Value {
+    pub(super) fn value(&self, header: &[u8], budget: &Budget) -> Result<Value> {
         let all = fields_named(header, self.field.as_bytes());
         if self.is_all {
-            return all.map(|field| self.form.value(&field)).collect();
+            return budget.list(all.map(|field| self.form.value(&field)));
         }
-        all.last().map_or(Value::Null, |field| self.form.value(&field))
+        budget.charge(all.last().map_or(Value::Null, |field| self.form.value(&field)))
     }
 }
 
@@ -140,9 +143,9 @@ fn raw(value: &[u8]) -> String {
 }
 
 /// The `headers` property.
-pub(crate) fn all_fields(header: &[u8]) -> Value {
+pub(super) fn all_fields(header: &[u8], budget: &Budget) -> Result<Value> {
     let named = fields(header).filter(|field| !field.name.is_empty());
-    named.map(|field| json!({ "name": lossy(field.name), "value": raw(field.value) })).collect()
+    budget.list(named.map(|field| json!({ "name": lossy(field.name), "value": raw(field.value) })))
 }
 
 fn text(unfolded: &[u8]) -> String {
@@ -216,9 +219,13 @@ fn urls(value: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::email::budget::Caller;
 
     fn value(property: &str, header: &str) -> Value {
-        HeaderProperty::of_email(property).unwrap().value(header.as_bytes())
+        HeaderProperty::of_email(property)
+            .unwrap()
+            .value(header.as_bytes(), &Budget::of(&Caller::default()))
+            .unwrap()
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Email and SearchSnippet (RFC 8621 §4, §5).
 
 mod body;
+mod budget;
 mod compose;
 mod create;
 mod filter;

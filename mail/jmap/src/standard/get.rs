@@ -22,11 +22,19 @@ pub(crate) fn check_count(count: usize) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn check_property_count(names: &[String]) -> Result<()> {
+fn check_property_count(names: &[String]) -> Result<()> {
     if names.len() > PROPERTIES_MAX {
         return Err(Error::invalid_arguments(format!("a call takes at most {PROPERTIES_MAX} properties")));
     }
     Ok(())
+}
+
+/// Drops repeated names, which would each be computed again.
+pub(crate) fn distinct_properties(mut names: Vec<String>) -> Result<Vec<String>> {
+    check_property_count(&names)?;
+    names.sort_unstable();
+    names.dedup();
+    Ok(names)
 }
 
 impl Account {

@@ -75,9 +75,19 @@ pub(crate) fn weight(value: &Value) -> usize {
             Value::String(text) => text.len(),
             Value::Array(items) => items.iter().map(weight).sum(),
             Value::Object(object) => {
-                object.iter().map(|(key, value)| size_of::<String>() + key.len() + weight(value)).sum()
+                let members = object.iter().enumerate();
+                members.map(|(position, (name, value))| member_weight(position, name) + weight(value)).sum()
             }
         }
+}
+
+/// The memory for an object's member at this position, without its value.
+pub(crate) fn member_weight(position: usize, name: &str) -> usize {
+    /// A map allocates room for eleven members at a time, and fills at least about half of it.
+    const NODE_BYTES: usize = 11 * (size_of::<String>() + size_of::<Value>());
+    const NODE_MEMBERS_MIN: usize = 6;
+
+    name.len() + if position.is_multiple_of(NODE_MEMBERS_MIN) { NODE_BYTES } else { 0 }
 }
 
 /// Like `json!` for an object, but moves the values instead of copying them.

@@ -349,3 +349,41 @@ fn a_first_session_reads_only_the_folders_that_it_uses() {
     expect(&mut client, "SELECT Archive", "1 EXISTS");
     assert!(bytes_read() - before >= ARCHIVED_BYTES);
 }
+
+#[test]
+fn an_unreadable_folder_fails_alone() {
+    let mut node = Node::start();
+    node.roost(&["mailbox", "create", ADA, "Archive", "Projects", "Work", "Zoo"]).ok();
+    for mailbox in ["Projects", "Work"] {
+        node.save(ADA, mailbox, "Subject: kept\r\n\r\n");
+    }
+    node.stop();
+    let projects = node.path("mail/example.org/ada/Maildir/.Projects");
+    let set_mode =
+        |mode| std::fs::set_permissions(&projects, std::os::unix::fs::PermissionsExt::from_mode(mode));
+    set_mode(0o000).unwrap();
+    node.start_again();
+
+    let mut imap = node.connect("imap");
+    imap.request(&format!("a LOGIN {ADA} secret"), "a OK");
+    let mut reply_to = |command: &str| imap.request(&format!("b {command}\r\nc NOOP"), "c OK");
+    for command in [
+        "SELECT Archive",
+        "SELECT Zoo",
+        "SELECT Work",
+        "FETCH 1 BODY[]",
+        "LIST \"\" *",
+        "CREATE New",
+        "CLOSE",
+    ] {
+        let reply = reply_to(command);
+        assert!(reply.contains("b OK"), "{command}: {reply}");
+    }
+    assert!(reply_to("SELECT Projects").contains("b NO"));
+    assert!(node.deliver_to(ADA, "new").starts_with("250 "));
+    assert_eq!(node.inbox_subjects(ADA), ["new"]);
+
+    set_mode(0o700).unwrap();
+    assert!(reply_to("SELECT Projects").contains("* 1 EXISTS"));
+    assert!(reply_to("FETCH 1 BODY[]").contains("Subject: kept"));
+}

@@ -5,6 +5,8 @@
 //! - A directory belongs to the mailbox whose id it contains, regardless of its name.
 //! - An incremental update reads only the changed mailboxes' directories, unless one of them has moved
 //!   unexpectedly.
+//! - A directory whose id may not be read is taken for the mailbox of its name, and is neither moved nor replaced. The
+//!   other mailboxes are served as usual.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use model::{MailboxId, MailboxName};
-use nfs_compat::{DirEntry, Result};
+use nfs_compat::{DirEntry, Error, ErrorKind, Result};
 
 use super::mailbox::MtimeWatch;
 use super::{Maildir, layout};
@@ -23,6 +25,9 @@ const ASIDE: &str = "..roost-moving-";
 
 /// Mailbox name and directory by stored id. The name is `None` if the directory was moved aside.
 type DirectoriesById = HashMap<MailboxId, (Option<MailboxName>, PathBuf)>;
+
+/// A directory's id, its mailbox name unless it was moved aside, and its path.
+type IdentifiedDirectory = (MailboxId, Option<MailboxName>, PathBuf);
 
 /// A mailbox listing, valid while the root's mtime is unchanged.
 pub(super) struct RootListing {
@@ -51,9 +56,16 @@ impl Maildir {
 
         let entries = self.root_entries()?;
         let mut mailboxes = Vec::new();
+        let mut is_readable = true;
         let mut is_regular = !entries.iter().any(is_aside);
         for (name, directory) in layout::mailboxes_among(&*self.fs, self.tree(), &entries)? {
-            let id = layout::read_id(&*self.fs, &directory)?;
+            let id = match layout::read_id(&*self.fs, &directory) {
+                Err(error) if error.kind == ErrorKind::NotPermitted => {
+                    is_readable = false;
+                    Some(self.mailbox_in(&directory).ok_or(error)?)
+                }
+                id => id?,
+            };
             is_regular &= directory == layout::path(self.tree(), &name);
             // A substitute directory without an id is Roost's own interrupted creation, which will be
             // resumed.
@@ -63,12 +75,19 @@ impl Maildir {
         }
 
         // Cache only if all ids are present, because writing an id does not change the root's mtime.
-        let is_whole = mailboxes.iter().all(|found| found.id.is_some());
+        let is_whole = is_readable && mailboxes.iter().all(|found| found.id.is_some());
         let mailboxes = Arc::from(mailboxes);
         let watch = MtimeWatch::listed(modified, now);
         *self.found.lock() =
             is_whole.then(|| RootListing { watch, mailboxes: Arc::clone(&mailboxes), is_regular });
         Ok(mailboxes)
+    }
+
+    /// The mailbox that is read from this directory.
+    fn mailbox_in(&self, directory: &Path) -> Option<MailboxId> {
+        let known: Vec<_> =
+            self.mailboxes.lock().iter().map(|(id, known)| (*id, Arc::clone(known))).collect();
+        known.into_iter().find(|(_, known)| known.lock().directory == directory).map(|(id, _)| id)
     }
 
     fn root_entries(&self) -> Result<Vec<DirEntry>> {
@@ -190,9 +209,9 @@ impl Maildir {
             self.fs.create_dir_all(&self.root)?;
         }
 
-        let mut all = self.directories_with_ids()?;
+        let mut all = self.directories_with_ids(wanted)?;
         if self.merge_duplicates(&all, wanted, now_unix_s)? {
-            all = self.directories_with_ids()?;
+            all = self.directories_with_ids(wanted)?;
         }
 
         let mut carried = all.into_iter().map(|(id, name, directory)| (id, (name, directory))).collect();
@@ -326,7 +345,7 @@ impl Maildir {
     }
 
     /// Lists all directories that contain an id, including those moved aside.
-    fn directories_with_ids(&self) -> Result<Vec<(MailboxId, Option<MailboxName>, PathBuf)>> {
+    fn directories_with_ids(&self, wanted: &[(MailboxId, MailboxName)]) -> Result<Vec<IdentifiedDirectory>> {
         let mut carried = Vec::new();
         let entries = self.root_entries()?;
         for entry in entries.iter().filter(|entry| is_aside(entry)) {
@@ -336,10 +355,21 @@ impl Maildir {
             }
         }
 
+        let mut unreadable: Vec<(MailboxName, PathBuf, Error)> = Vec::new();
         for (name, directory) in layout::mailboxes_among(&*self.fs, self.tree(), &entries)? {
-            if let Some(id) = layout::read_id(&*self.fs, &directory)? {
-                carried.push((id, Some(name), directory));
+            match layout::read_id(&*self.fs, &directory) {
+                Err(error) if error.kind == ErrorKind::NotPermitted => {
+                    unreadable.push((name, directory, error))
+                }
+                id => carried.extend(id?.map(|id| (id, Some(name), directory))),
             }
+        }
+
+        // One that fits no name may belong to a renamed mailbox, which must not get an empty directory instead.
+        for (name, directory, error) in unreadable {
+            let named = wanted.iter().find(|(_, wanted)| *wanted == name).map(|(id, _)| *id);
+            let id = named.filter(|id| carried.iter().all(|(other, ..)| other != id)).ok_or(error)?;
+            carried.push((id, Some(name), directory));
         }
         Ok(carried)
     }
@@ -348,7 +378,7 @@ impl Maildir {
     /// create such duplicates. Returns true if any were merged.
     fn merge_duplicates(
         &self,
-        all: &[(MailboxId, Option<MailboxName>, PathBuf)],
+        all: &[IdentifiedDirectory],
         wanted: &[(MailboxId, MailboxName)],
         now_unix_s: i64,
     ) -> Result<bool> {

@@ -2,19 +2,51 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use nfs_compat::{EntryKind, ErrorKind, Fs, Result};
+use nfs_compat::{EntryKind, Error, ErrorKind, Fs, Result, Space};
 use store::body::Body;
 use store::bucket::{FileTree, Listing};
+
+/// Gives the bytes that backups must leave free on a volume of this size.
+pub type Reserve = Box<dyn Fn(Space) -> u64 + Send + Sync>;
 
 pub struct Directory {
     fs: Arc<dyn Fs>,
     root: PathBuf,
+    reserve: Option<Reserve>,
+    /// The bytes of the writes in progress, which the free space does not show yet.
+    writing: AtomicU64,
 }
 
 impl Directory {
     pub fn new(fs: Arc<dyn Fs>, root: PathBuf) -> Self {
-        Self { fs, root }
+        Self { fs, root, reserve: None, writing: AtomicU64::new(0) }
+    }
+
+    /// Refuses a write that would reach into the reserve.
+    pub fn with_reserve(self, reserve: Reserve) -> Self {
+        Self { reserve: Some(reserve), ..self }
+    }
+
+    fn check_space(&self, needed_bytes: u64) -> Result<()> {
+        let Some(reserve) = &self.reserve else { return Ok(()) };
+        // If the free space is unknown, the write finds out.
+        let Ok(space) = self.fs.space(&self.root) else { return Ok(()) };
+        let kept_bytes = reserve(space);
+        if kept_bytes == 0 || space.available_bytes >= kept_bytes + needed_bytes {
+            return Ok(());
+        }
+
+        let why = format!(
+            "the volume also holds mail or this node's state, and its last {} MiB are kept for those; free some space, \
+             or give backup.to a volume of its own",
+            kept_bytes.div_ceil(1 << 20)
+        );
+        Err(Error {
+            kind: ErrorKind::NoSpace,
+            ..Error::new("write to", &self.root, std::io::Error::other(why))
+        })
     }
 }
 
@@ -28,7 +60,14 @@ impl FileTree for Directory {
     }
 
     fn write(&self, directory: &str, name: &str, bytes: Vec<u8>) -> Result<()> {
-        nfs_compat::publish(&*self.fs, &self.root.join(directory), name, &bytes)
+        let length = bytes.len() as u64;
+        let needed_bytes = self.writing.fetch_add(length, Ordering::AcqRel) + length;
+        let written = self
+            .check_space(needed_bytes)
+            .and_then(|()| nfs_compat::publish(&*self.fs, &self.root.join(directory), name, &bytes));
+
+        self.writing.fetch_sub(length, Ordering::AcqRel);
+        written
     }
 
     fn read(&self, path: &str, offset: u64, length: usize) -> Result<Vec<u8>> {

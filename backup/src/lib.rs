@@ -24,7 +24,7 @@ mod tests;
 
 pub use bodies::Bodies;
 pub use check::{Checked, LostBody};
-pub use directory::Directory;
+pub use directory::{Directory, Reserve};
 pub use error::{Error, Result};
 pub use keep::Keep;
 pub use manifest::{Backup, Chosen, Description, ListedBody, Protection, RESTORED_AT, Summary};

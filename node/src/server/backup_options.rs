@@ -3,24 +3,28 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use backup::{Directory, FileTree, Repository};
+use backup::{Directory, FileTree, Repository, Reserve};
 use config::{BackupDestination, Config};
-use nfs_compat::DiskFs;
+use nfs_compat::{DiskFs, Fs as _, Space};
 use objects::ObjectTree;
 use store::transform::Encoding;
 
 use super::privileges::RunAs;
-use super::{Misconfigured, sockets, storage_options};
+use super::{Misconfigured, options, sockets, storage_options};
 use crate::frontend::key_files::KeyFiles;
 use crate::services::backup::Backups;
 use crate::services::backup::status::StatusFile;
+
+/// Backups stop at most this far above the reserve, which leaves room for new mail.
+const HEADROOM_BYTES_MAX: u64 = 1 << 30;
 
 /// Does not touch the destination, so a node starts while that is down.
 pub fn destination(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<dyn FileTree>>> {
     Ok(match &config.backup.to {
         None => None,
         Some(BackupDestination::Directory(path)) => {
-            Some(Arc::new(Directory::new(Arc::new(DiskFs::new()), std::path::absolute(path)?)))
+            let directory = Directory::new(Arc::new(DiskFs::new()), std::path::absolute(path)?);
+            Some(Arc::new(directory.with_reserve(reserve(config))))
         }
         Some(BackupDestination::Bucket(url)) => {
             let connection = config.backup.connection(url, &config.mail.objects);
@@ -28,6 +32,24 @@ pub fn destination(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<dyn Fi
             let access = access.context("backup.to needs access_key and secret_key")?;
             Some(Arc::new(ObjectTree::new(&access).context("backup.to")?))
         }
+    })
+}
+
+/// What a backup leaves free on a volume that also has `mail.root` or `node.state_dir`.
+fn reserve(config: &Config) -> Reserve {
+    let limits = options::limits(config);
+    let neighbours = [config.mail.root.clone(), config.node.state_dir.clone()];
+    Box::new(move |space| {
+        // Subvolumes and datasets share their space, although each has a device number of its own.
+        let is_same = |other: Space| {
+            other.total_bytes == space.total_bytes || other.available_bytes == space.available_bytes
+        };
+        if !neighbours.iter().any(|path| DiskFs::new().space(path).is_ok_and(is_same)) {
+            return 0;
+        }
+
+        let reserve_bytes = limits.reserve_bytes(space);
+        reserve_bytes + (reserve_bytes / 2).min(HEADROOM_BYTES_MAX)
     })
 }
 

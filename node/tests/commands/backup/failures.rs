@@ -118,6 +118,40 @@ fn random_message(subject: &str) -> String {
 }
 
 #[test]
+fn a_backup_on_the_mail_volume_leaves_room_for_mail() {
+    if !has_root() {
+        return;
+    }
+    let mut node = Node::prepare()
+        .with_edit("state_dir = \"state\"", "state_dir = \"volume/state\"")
+        .with_edit("root = \"mail\"", "root = \"volume/mail\"")
+        .with_sections("[backup]\nto = \"volume/backup\"\n");
+    shell(&node, "mkdir volume");
+    let mount = "mount -t tmpfs -o size=200m,mode=777 tmpfs \"$VOLUME\" && exec \"$0\" \"$@\"";
+    node.start_again_under(
+        Command::new("unshare").args(["--mount", "sh", "-c", mount]).env("VOLUME", node.path("volume")),
+    );
+    let volume = format!("/proc/{}/root{}", node.pid(), node.path("volume").display());
+    let free_bytes = || {
+        let space = nix::sys::statvfs::statvfs(volume.as_str()).unwrap();
+        space.blocks_available() * space.fragment_size()
+    };
+
+    for number in 0..4 {
+        node.save(ADA, "INBOX", &random_message(&number.to_string()));
+    }
+    // The reserve is 4 MiB, and the backup keeps half as much again.
+    shell(&node, &format!("fallocate -l {} {volume}/ballast", free_bytes() - (6 << 20) - (64 << 10)));
+    let error = node.roost(CREATE).fails(73);
+    assert!(error.contains("the volume also holds mail"), "{error}");
+    assert!(free_bytes() > 5 << 20);
+    assert!(node.deliver_to(GRACE, "after").starts_with("250 "));
+
+    shell(&node, &format!("rm {volume}/ballast"));
+    back_up(&node);
+}
+
+#[test]
 fn a_full_destination_harms_no_earlier_backup() {
     if !has_root() {
         return;

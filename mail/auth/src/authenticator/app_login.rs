@@ -93,7 +93,9 @@ impl Authenticator {
         facts: Option<LoginContext>,
     ) -> Result<Option<(UserRecord, AppAccess)>, Unavailable> {
         let probe = lookup.without_password();
-        let found = self.resolve(move |users| users.app_entry(&probe, facts.as_ref())).await?;
+        let found = self
+            .resolve_for(lookup.user.clone(), move |users| users.app_entry(&probe, facts.as_ref()))
+            .await?;
         let Some((entry, access)) = found else { return Ok(None) };
 
         let LoginOutcome::Ok(record) = self.authorize(lookup, entry, facts.as_ref()).await? else {

@@ -273,7 +273,7 @@ impl Authenticator {
                     || facts.is_some_and(|facts| !owner.allows_address(facts.remote, facts.peer)))
         };
 
-        let found = self.resolve(move |users| {
+        let found = self.resolve_for(user.clone(), move |users| {
             let own = users.find_entry(&settings)?;
             Ok((own.clone(), users.owner_of(own)?))
         });

@@ -3,14 +3,16 @@
 //! Invariants:
 //! - Password hashing and file reads run on blocking threads.
 //! - At most `verifications_max` hashes run at a time, and at most `verifications_waiting_max` are running or
-//!   queued. Further logins get a temporary failure.
+//!   queued. Beyond that, the oldest login gets a temporary failure.
 //! - A login for an unknown user is checked against a decoy hash, so that it costs work as a wrong password
 //!   does.
 //! - The caller must wait for [`LoginVerdict::delay`] before it replies to the client, whatever the outcome.
 
 mod app_login;
 mod exchange;
+mod hash_queue;
 mod login;
+mod lookup_turns;
 mod recipient;
 mod spellings;
 mod throttle;
@@ -20,7 +22,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -40,6 +42,9 @@ use crate::passdb::{
 use crate::penalty::PenaltyOptions;
 use crate::scheme::{self, Scheme, SchemeError, StoredPassword};
 use crate::variables::Template;
+use hash_queue::HashQueue;
+pub use hash_queue::HashQueueStatus;
+use lookup_turns::LookupTurns;
 use throttle::{Attempt, Throttle};
 use users::UserResolver;
 
@@ -246,6 +251,7 @@ pub struct Authenticator {
     users: Arc<UserResolver>,
     app_passwords: OnceLock<FetchPasswords>,
     lookups: Arc<Semaphore>,
+    lookup_turns: LookupTurns,
     master_separator: String,
     username_format: Option<Template>,
     recipient_format: Option<Template>,
@@ -255,9 +261,7 @@ pub struct Authenticator {
     plaintext: PlaintextPolicy,
     throttle: Mutex<Throttle>,
     trusted_networks: Vec<Network>,
-    permits: Arc<Semaphore>,
-    waiting: AtomicUsize,
-    waiting_max: usize,
+    hashes: Arc<HashQueue>,
     decoy_secret: [u8; 32],
     /// The hash of the latest successful login, so that an unknown user costs as much as this site's users
     /// do. A match against it never logs anybody in.
@@ -283,6 +287,7 @@ impl Authenticator {
             app_passwords: OnceLock::new(),
             login_hook: None,
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            lookup_turns: LookupTurns::default(),
             master_separator: options.master_separator,
             username_format: options.username_format,
             recipient_format: options.recipient_format,
@@ -291,9 +296,7 @@ impl Authenticator {
             plaintext: options.plaintext_without_tls,
             throttle: Mutex::new(Throttle::new(options.penalty)),
             trusted_networks: options.trusted_networks,
-            permits: Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS))),
-            waiting: AtomicUsize::new(0),
-            waiting_max: options.verifications_waiting_max,
+            hashes: HashQueue::new(permits, options.verifications_waiting_max),
             decoy_secret: options.decoy_secret,
             decoy: Mutex::new(StoredPassword::parse(&decoy, Scheme::Argon2id).map_err(StartError::Decoy)?),
             default_realm: options.default_realm,
@@ -344,7 +347,10 @@ impl Authenticator {
     pub fn lookup<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<Option<UserRecord>, Unavailable>> {
         Box::pin(async move {
             let Some(user) = self.name(user) else { return Ok(None) };
-            Ok(self.resolve(move |users| users.find(&Lookup::internal(user))).await?.map(record))
+            Ok(self
+                .resolve_for(user.clone(), move |users| users.find(&Lookup::internal(user)))
+                .await?
+                .map(record))
         })
     }
 
@@ -356,8 +362,9 @@ impl Authenticator {
     ) -> Result<Option<UserRecord>, Unavailable> {
         let user = user.clone();
         let account = account.clone();
-        let entry = self
-            .resolve(move |users| users.find(&Lookup::internal(users.claimant(&account)?.unwrap_or(user))));
+        let entry = self.resolve_for(user.clone(), move |users| {
+            users.find(&Lookup::internal(users.claimant(&account)?.unwrap_or(user)))
+        });
         Ok(entry.await?.map(record))
     }
 
@@ -369,7 +376,7 @@ impl Authenticator {
     ) -> BoxFuture<'a, Result<Option<UserRecord>, Unavailable>> {
         Box::pin(async move {
             let Some(lookup) = self.name(user).map(Lookup::internal) else { return Ok(None) };
-            let entry = self.resolve(move |users| {
+            let entry = self.resolve_for(lookup.user.clone(), move |users| {
                 let listed = users
                     .userdbs
                     .iter()
@@ -461,17 +468,39 @@ impl Authenticator {
         .await?
     }
 
-    /// Runs a hash computation on a blocking thread once a permit is free. Fails if the queue is full.
+    /// Like [`Self::resolve`], for a query that may read the user's home.
+    async fn resolve_for<T: Send + 'static>(
+        &self,
+        user: UserName,
+        query: impl FnOnce(&UserResolver) -> Result<T, Unavailable> + Send + 'static,
+    ) -> Result<T, Unavailable> {
+        let turn = self.lookup_turns.take(&user).await?;
+        self.resolve(move |users| {
+            let _turn = turn;
+            query(users)
+        })
+        .await
+    }
+
+    /// Completes once many logins are waiting for their hashes. The caller should then drop a login whose client has
+    /// closed the connection. Until then, that client may be one that only has nothing more to send.
+    pub async fn wait_for_backlog(&self) {
+        self.hashes.wait_for_backlog().await;
+    }
+
+    pub fn hash_queue(&self, now: Instant) -> HashQueueStatus {
+        self.hashes.status(now)
+    }
+
+    /// Runs a hash computation on a blocking thread once it has its turn. Fails if the queue overflows.
     async fn run_hash<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Unavailable> {
-        let _place = HashQueueSlot::take(&self.waiting, self.waiting_max)?;
-        let permit =
-            self.permits.clone().acquire_owned().await.map_err(|_| Unavailable("stopping".to_owned()))?;
+        let turn = self.hashes.take_turn(tokio::time::Instant::now().into_std()).await?;
         blocking(move || {
             let result = work();
-            drop(permit);
+            drop(turn);
             result
         })
         .await
@@ -523,25 +552,6 @@ impl Authenticator {
 
     fn throttle(&self) -> MutexGuard<'_, Throttle> {
         self.throttle.lock()
-    }
-}
-
-/// A slot in the queue of hash computations, released on drop.
-struct HashQueueSlot<'a>(&'a AtomicUsize);
-
-impl<'a> HashQueueSlot<'a> {
-    fn take(waiting: &'a AtomicUsize, max: usize) -> Result<Self, Unavailable> {
-        if waiting.fetch_add(1, Ordering::Relaxed) >= max {
-            waiting.fetch_sub(1, Ordering::Relaxed);
-            return Err(Unavailable("too many logins at once".to_owned()));
-        }
-        Ok(Self(waiting))
-    }
-}
-
-impl Drop for HashQueueSlot<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

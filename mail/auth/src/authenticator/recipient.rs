@@ -26,8 +26,11 @@ impl Authenticator {
             let format = self.recipient_format.as_ref().filter(|_| service == "lmtp");
             let names =
                 names.filter_map(|name| format.map_or(Some(name.clone()), |format| format.rename(name)));
-            let lookups = names.map(|name| Lookup::by_service(name, service)).collect();
-            self.resolve(move |users| users.recipient(lookups)).await
+            let lookups: Vec<_> = names.map(|name| Lookup::by_service(name, service)).collect();
+            match lookups.last().map(|bare| bare.user.clone()) {
+                Some(user) => self.resolve_for(user, move |users| users.recipient(lookups)).await,
+                None => self.resolve(move |users| users.recipient(lookups)).await,
+            }
         })
     }
 }

@@ -50,7 +50,7 @@ fn fixture() -> AuthFixture {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a test needs some instant to count from")]
-fn start() -> Instant {
+pub(super) fn start() -> Instant {
     Instant::now()
 }
 
@@ -316,7 +316,8 @@ async fn logins_beyond_the_queue_limit_fail_temporarily() {
     let later =
         outcomes.iter().filter(|outcome| matches!(outcome, LoginOutcome::TemporaryFailure(_))).count();
     assert!((1..40).contains(&later), "{later} of 40");
-    assert_eq!(auth.waiting.load(Ordering::Relaxed), 0);
+    let queue = auth.hash_queue(start());
+    assert_eq!((queue.waiting, queue.running), (0, 0));
 }
 
 #[tokio::test]

@@ -66,6 +66,7 @@ impl Frontend {
             edge_moves: false,
             handover: None,
             lease: ConnectionLease::new(&services.router),
+            has_input_ended: false,
         }
     }
 }

@@ -77,6 +77,8 @@ pub struct ClientConnection {
     /// Set during a handover. The session pauses at its next command boundary.
     pub handover: Option<HandoverNotice>,
     pub lease: ConnectionLease,
+    /// True once the client has closed its side of the connection.
+    pub has_input_ended: bool,
 }
 
 /// Why the local session loop returned.
@@ -92,6 +94,8 @@ pub(super) enum SessionExit {
 enum Event {
     /// The session has got input, at this time.
     Read(Instant),
+    /// The client has closed the connection while its login waits in a long queue.
+    LoginAbandoned,
     /// Input that the session gets once it knows of the account's latest change.
     ReadAfterChange(Vec<u8>),
     ReadFailed(io::Error),
@@ -180,6 +184,7 @@ impl ClientConnection {
                     self.follow_change(changes.as_mut()).await;
                     self.session.handle(time::now(), Input::Received(&bytes));
                 }
+                Event::LoginAbandoned => return SessionExit::Closed(CloseReason::ClientHungUp),
                 Event::ReadFailed(error) => return SessionExit::Closed(broken(&error)),
                 Event::Settled(ticket, settled) => match self.backend.complete(ticket, *settled) {
                     ControlFlow::Break(BackendOutcome::Proxied(carried)) => {
@@ -572,7 +577,12 @@ impl ClientConnection {
 
         // The order of the branches below cannot do this: a change and a command can both come between two polls.
         let unseen = changes.as_deref().cloned();
+        let is_abandoned = self.has_input_ended
+            && !working.is_empty()
+            && self.backend.joined.is_none()
+            && self.protocol != "lmtp";
         let receive = |bytes: &[u8]| {
+            self.has_input_ended |= bytes.is_empty();
             let by = ByProtocol { protocol: self.protocol };
             self.metrics.received_bytes.get_or_create(&by).inc_by(bytes.len() as u64);
             if unseen.as_ref().is_some_and(|unseen| unseen.has_changed().unwrap_or(false)) {
@@ -592,6 +602,7 @@ impl ClientConnection {
                 Event::Settled(ticket, Box::new(settled))
             }
             read = read_with(&mut self.stream, receive), if reads => read.unwrap_or_else(Event::ReadFailed),
+            () = self.backend.services.auth.wait_for_backlog(), if is_abandoned => Event::LoginAbandoned,
             () = changed(changes) => Event::Changed,
             () = sleep_until(deadline) => Event::Deadline,
             () = stopped(&mut self.stopping), if !told_stopping => Event::Stopping,

@@ -75,7 +75,7 @@ pub struct SessionTable {
 #[derive(PartialEq, Eq, Hash)]
 enum SessionLimitKey {
     Address(IpAddr),
-    User(String),
+    User { name: String, protocol: &'static str },
 }
 
 impl SessionLimitKey {
@@ -83,7 +83,8 @@ impl SessionLimitKey {
     fn of(who: &LiveSessionInfo) -> Option<Self> {
         match &who.user {
             None => (who.protocol != "lmtp").then_some(Self::Address(who.remote)),
-            Some(user) => (!matches!(who.via, Some(ProxyLink::To { .. }))).then(|| Self::User(user.clone())),
+            Some(user) => (!matches!(who.via, Some(ProxyLink::To { .. })))
+                .then(|| Self::User { name: user.clone(), protocol: who.protocol }),
         }
     }
 }
@@ -156,9 +157,9 @@ impl SessionTable {
         self.lock().values().filter(|entry| entry.who.protocol == protocol).count()
     }
 
-    /// The number of a user's sessions that this node serves, across all protocols.
-    pub fn count_of(&self, user: &str) -> usize {
-        self.counts().get(&SessionLimitKey::User(user.to_owned())).copied().unwrap_or(0)
+    /// The number of a user's sessions that this node serves in one protocol.
+    pub fn count_of(&self, user: &str, protocol: &'static str) -> usize {
+        self.counts().get(&SessionLimitKey::User { name: user.to_owned(), protocol }).copied().unwrap_or(0)
     }
 
     /// Signals the sessions whose account has changed owner, and returns their number. If `may_follow`,

@@ -14,6 +14,7 @@ use crate::admin::{AdminError, ErrorKind};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::target::CommandTarget;
+use crate::context::NodeContext;
 use crate::time::format;
 
 /// Show an account's owner, epoch, witness, takeovers and files, or explain why a message is or is not
@@ -70,7 +71,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, A
         epoch.as_deref().unwrap_or("none held"),
         bucket.session.map_or_else(|| "none".to_owned(), |session| session.to_string()),
         lock::witness_text(witness.as_ref()),
-        running.services.sessions.count_of(&user),
+        sessions_of(running, &user),
         directory.display(),
     );
     if let Some(snapshot) = &snapshot {
@@ -111,6 +112,12 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, A
         "files": files.iter().map(|(name, bytes)| json!({ "name": name, "bytes": bytes })).collect::<Vec<_>>(),
     });
     context.respond(text, value).await
+}
+
+/// The user's sessions that this node serves, in all protocols.
+fn sessions_of(running: &NodeContext, user: &str) -> usize {
+    let count = |protocol| running.services.sessions.count_of(user, protocol);
+    ["imap", "pop3", "managesieve", "jmap"].into_iter().map(count).sum()
 }
 
 /// Lists the journal segments, checkpoints and page packs, with their sizes.

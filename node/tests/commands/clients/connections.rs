@@ -159,3 +159,18 @@ fn an_imap_line_up_to_a_raised_limit_is_answered_and_a_longer_one_is_refused() {
     client.request(&format!("c {}", search(300_000)), "c OK");
     client.request(&format!("d {}", search(3_000_000)), "d BAD");
 }
+
+#[test]
+fn each_protocol_has_its_own_limit_on_a_users_sessions() {
+    let node = Node::prepare().with_sections("[limits]\nconnections_per_user = 1\n").started();
+    let login = format!("a LOGIN {ADA} secret");
+    let mut imap = node.connect("imap");
+    imap.request(&login, "a OK");
+    imap.request("b NOOP", "b OK");
+    node.connect("imap").request(&login, "a NO [LIMIT]");
+
+    let mut pop3 = node.connect("pop3");
+    let replies = pop3.request(&format!("USER {ADA}\r\nPASS secret\r\nQUIT"), "\r\n");
+    let replies = replies + &String::from_utf8(pop3.read_rest()).unwrap();
+    assert!(!replies.contains("-ERR"), "{replies}");
+}

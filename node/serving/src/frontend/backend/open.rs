@@ -12,6 +12,7 @@ use session::{LoginFailed, RecipientRefused};
 use super::{LocatedAccount, OpenedAtOwner, ProxyUpstream};
 use crate::accounts::Account;
 use crate::cluster::router::{AccountRoute, OWNER_WAIT, Proxied, RoutingError};
+use crate::frontend::resume::protocol_name;
 use crate::frontend::shared_mailbox::groups_of;
 use crate::services::Services;
 use crate::telemetry::activity::{Activity, ActivityKind};
@@ -88,14 +89,18 @@ impl Services {
         facts: &LoginContext,
     ) -> Result<LocatedAccount, LoginFailed> {
         let record = self.conclude_login(checked, facts).await?;
-        let opened = self.open_for_session(&record).await;
+        let opened = self.open_for_session(&record, facts.service).await;
         opened.inspect_err(|failed| {
             record_refused_login(record.user.as_str(), facts.service, facts.remote, failed)
         })
     }
 
     /// Locates an authenticated user's account. Waits if the account currently has no owner.
-    async fn open_for_session(&self, record: &UserRecord) -> Result<LocatedAccount, LoginFailed> {
+    async fn open_for_session(
+        &self,
+        record: &UserRecord,
+        protocol: &'static str,
+    ) -> Result<LocatedAccount, LoginFailed> {
         let until = time::now() + OWNER_WAIT;
         let id = account_id(&record.account);
         loop {
@@ -104,7 +109,7 @@ impl Services {
                 AccountRoute::Node(_) => {
                     return Ok(LocatedAccount::Remote(record.user.as_str().to_owned()));
                 }
-                AccountRoute::Local => match self.open_here(record).await {
+                AccountRoute::Local => match self.open_here(record, protocol).await {
                     Ok((account, user)) => return Ok(LocatedAccount::Local(account, user)),
                     // A handover has just started, so retry.
                     Err(_) if self.is_moving_or_remote(id) && time::now() < until => {}
@@ -152,7 +157,7 @@ impl Services {
         login: &Login,
     ) -> Result<(Arc<Account>, String), LoginFailed> {
         let Login::Visitor(visitor) = login else {
-            let (account, user) = self.open_here(record).await?;
+            let (account, user) = self.open_here(record, protocol_of(login)).await?;
             if matches!(login, Login::Resumed { export } if SessionExport::read(export.clone()).is_ok_and(|export| export.needs_virtual_mailboxes()))
             {
                 // After a failure, the session finds its mailbox gone and ends.
@@ -169,14 +174,32 @@ impl Services {
     }
 
     /// Opens a locally owned account for a new session, enforcing the per-user session limit.
-    pub async fn open_here(&self, record: &UserRecord) -> Result<(Arc<Account>, String), LoginFailed> {
+    async fn open_here(
+        &self,
+        record: &UserRecord,
+        protocol: &'static str,
+    ) -> Result<(Arc<Account>, String), LoginFailed> {
         let user = record.user.as_str();
-        if self.sessions.count_of(user) >= self.sessions_per_user_max {
+        if self.sessions.count_of(user, protocol) >= self.sessions_per_user_max {
             return Err(LoginFailed::TooManySessions);
         }
         let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         *account.shares.groups.lock() = groups_of(record);
         Ok((account, user.to_owned()))
+    }
+}
+
+/// The protocol against whose limit a session counts.
+fn protocol_of(login: &Login) -> &'static str {
+    match login {
+        Login::Imap { .. } | Login::Visitor(_) => "imap",
+        Login::Pop3 => "pop3",
+        Login::ManageSieve { .. } => "managesieve",
+        Login::Jmap => "jmap",
+        // Resuming refuses an export that cannot be read.
+        Login::Resumed { export } => SessionExport::read(export.clone())
+            .and_then(|export| export.protocol())
+            .map_or("imap", protocol_name),
     }
 }
 

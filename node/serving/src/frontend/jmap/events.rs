@@ -27,6 +27,9 @@ use super::problem::Refusal;
 use crate::frontend::connection::stopped;
 
 const PING_MAX_S: u64 = 300;
+/// Without pings, a comment is sent this often. A proxy notices that its client has left only when it writes.
+const COMMENT_EVERY: Duration = Duration::from_secs(20);
+const COMMENT: &str = ":\n\n";
 
 #[derive(Deserialize)]
 pub(super) struct Parameters {
@@ -77,7 +80,7 @@ pub(super) async fn source(
         ping_s: parameters.ping.min(PING_MAX_S),
         stopping: caller.connection.stopping.clone(),
         // A comment makes proxies pass the response's head on.
-        first: Some(":\n\n".to_owned()),
+        first: Some(COMMENT.to_owned()),
         has_ended: false,
     };
 
@@ -152,12 +155,14 @@ impl EventSource {
         }
 
         let ping_at = crate::time::now() + Duration::from_secs(self.ping_s);
+        let comment_at = crate::time::now() + COMMENT_EVERY;
         loop {
             let (id, states) = tokio::select! {
                 change = self.changes.next() => change?,
                 () = tokio::time::sleep_until(ping_at.into()), if self.ping_s > 0 => {
                     return Some(format!("event: ping\ndata: {}\n\n", json!({ "interval": self.ping_s })));
                 }
+                () = tokio::time::sleep_until(comment_at.into()), if self.ping_s == 0 => return Some(COMMENT.to_owned()),
                 () = stopped(&mut self.stopping) => return None,
             };
 

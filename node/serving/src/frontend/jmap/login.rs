@@ -178,7 +178,7 @@ impl Connection {
         if latest.as_deref() == Some(user) {
             return Ok(());
         }
-        if services.sessions.count_of(user) >= services.sessions_per_user_max {
+        if services.sessions.count_of(user, "jmap") >= services.sessions_per_user_max {
             return Err(LoginFailed::TooManySessions);
         }
 

@@ -47,6 +47,16 @@ impl FileLimit {
         })
     }
 
+    /// How many of the configured threads fit. Each has a few files open while it works.
+    pub fn threads(self, configured: u32) -> usize {
+        (self.0 / 16).max(16).min(configured as usize)
+    }
+
+    /// The connections that each listener for monitoring or for MTAs' queries may have open.
+    pub fn side_connections(self) -> usize {
+        (self.0 / 8).clamp(16, 4096)
+    }
+
     pub fn account_slots(self) -> AccountSlots {
         let slots = (self.0.saturating_sub(256) / 5).max(1);
         AccountSlots { free: Arc::new(Semaphore::new(slots)), short_below: slots.div_ceil(10) }

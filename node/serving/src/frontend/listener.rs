@@ -13,10 +13,11 @@ use codec::imap::capability::HiddenCapabilities;
 use nfs_compat::{DiskFs, Fs};
 use session::{CloseReason, Connection, Session};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 use tracing::Instrument;
 
+use crate::budgets::descriptors::FileLimit;
 use crate::cluster::sessions::{SessionRegistration, SessionTable};
 
 use crate::frontend::proxy_protocol;
@@ -30,7 +31,7 @@ const HANDSHAKE: Duration = Duration::from_secs(30);
 /// Timeout for a PROXY header, which a load balancer sends as soon as it connects.
 const PROXY_HEADER: Duration = Duration::from_secs(5);
 /// Delay after a failed `accept`, to give descriptors time to be freed.
-pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Creates the session for a new connection.
 pub type SessionFactory = Arc<dyn Fn(Connection) -> Box<dyn Session> + Send + Sync>;
@@ -97,8 +98,7 @@ impl ListenerContext {
             offers_unauthenticate: config.auth.unauthenticate,
             hidden_capabilities: HiddenCapabilities::default().with(&config.quirks.hidden_capabilities),
             host: host.into(),
-            connections_max: crate::budgets::descriptors::FileLimit::current()
-                .connections(config.limits.connections),
+            connections_max: FileLimit::current().connections(config.limits.connections),
             unauthenticated_max: config.limits.connections_unauthenticated as usize,
             open: AtomicUsize::new(0),
             login_timeout: config.limits.login_timeout,
@@ -212,7 +212,8 @@ pub async fn serve(
     }
 }
 
-/// Serves each connection of a service for MTAs in its own task, until the node stops.
+/// Serves each connection of a service for MTAs in its own task, until the node stops. Connections beyond the limit are
+/// closed at once, which the MTA takes for a temporary failure.
 pub async fn serve_mtas<F>(
     bound: BoundListener,
     mut stopping: watch::Receiver<bool>,
@@ -220,6 +221,7 @@ pub async fn serve_mtas<F>(
 ) where
     F: Future<Output = std::io::Result<()>> + Send + 'static,
 {
+    let places = Arc::new(Semaphore::new(FileLimit::current().side_connections()));
     loop {
         let accepted = tokio::select! {
             accepted = bound.accept() => accepted,
@@ -228,6 +230,11 @@ pub async fn serve_mtas<F>(
 
         match accepted {
             Ok((stream, remote)) => {
+                let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+                    tracing::warn!(%remote, "too many connections from MTAs; raise the limit on open files");
+                    continue;
+                };
+
                 let conversation = converse(stream, remote);
                 let mut stopping = stopping.clone();
                 tokio::spawn(async move {
@@ -235,6 +242,7 @@ pub async fn serve_mtas<F>(
                         ended = conversation => ended,
                         _ = stopping.wait_for(|stopping| *stopping) => Ok(()),
                     };
+                    drop(place);
                     if let Err(why) = ended {
                         tracing::info!("an MTA's connection ended: {why}");
                     }

@@ -1,20 +1,36 @@
 //! Accepts HTTP connections, with or without TLS.
+//!
+//! Invariants:
+//! - A listener has a bounded number of connections, so it cannot take the descriptors that mail needs.
+//! - When it is full, a new connection replaces the oldest one that has no request in progress. Silent connections
+//!   therefore keep out no health check.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::serve::{Listener, ListenerExt};
-use tokio::net::TcpListener;
+use axum::extract::ConnectInfo;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
+use tower::ServiceExt as _;
 
+use crate::budgets::descriptors::FileLimit;
+use crate::frontend::connection::stopped;
+use crate::frontend::listener::ACCEPT_RETRY_DELAY;
 use crate::frontend::stream::Stream;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-const HANDSHAKES_MAX: usize = 64;
+/// The time for a request's head, from the start of the connection or the end of the last response.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
+const CONNECTIONS_MAX: usize = 512;
 
 /// Serves the routes until `ended`, and returns the bound addresses.
 pub(crate) fn listen(
@@ -24,60 +40,100 @@ pub(crate) fn listen(
     ended: &watch::Receiver<bool>,
 ) -> io::Result<Vec<SocketAddr>> {
     let start = |socket| {
-        let listener = HttpListener {
-            socket: TcpListener::from_std(socket)?,
-            tls: tls.cloned(),
-            handshakes: JoinSet::new(),
-        };
-        let address = listener.local_addr();
-
-        let mut ended = ended.clone();
-        // axum passes the client's address on only from its own listener types.
-        let server = axum::serve(
-            listener.tap_io(|_| {}),
-            routes.clone().into_make_service_with_connect_info::<SocketAddr>(),
-        );
-        tokio::spawn(
-            server
-                .with_graceful_shutdown(async move { drop(ended.wait_for(|ended| *ended).await) })
-                .into_future(),
-        );
+        let socket = TcpListener::from_std(socket)?;
+        let address = socket.local_addr();
+        let server = HttpServer { routes: routes.clone(), tls: tls.cloned(), ended: ended.clone() };
+        tokio::spawn(server.accept(socket));
         address
     };
 
     sockets.into_iter().map(start).collect()
 }
 
-struct HttpListener {
-    socket: TcpListener,
+#[derive(Clone)]
+struct HttpServer {
+    routes: Router,
     tls: Option<TlsAcceptor>,
-    handshakes: JoinSet<io::Result<(Stream, SocketAddr)>>,
+    ended: watch::Receiver<bool>,
 }
 
-impl Listener for HttpListener {
-    type Io = Stream;
-    type Addr = SocketAddr;
+struct OpenConnection {
+    task: JoinHandle<()>,
+    /// Held while a request is handled.
+    busy: Arc<tokio::sync::Mutex<()>>,
+}
 
-    async fn accept(&mut self) -> (Stream, SocketAddr) {
+impl HttpServer {
+    async fn accept(mut self, socket: TcpListener) {
+        let connections_max = FileLimit::current().side_connections().min(CONNECTIONS_MAX);
+        let mut open = VecDeque::<OpenConnection>::new();
         loop {
-            let has_space = self.handshakes.len() < HANDSHAKES_MAX;
-            let (socket, remote) = tokio::select! {
-                accepted = Listener::accept(&mut self.socket), if has_space => accepted,
-                Some(finished) = self.handshakes.join_next() => match finished {
-                    Ok(Ok(connection)) => return connection,
-                    Ok(Err(_)) | Err(_) => continue,
-                },
+            let accepted = tokio::select! {
+                accepted = socket.accept() => accepted,
+                () = stopped(&mut self.ended) => return,
+            };
+            let (stream, remote) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept an HTTP connection");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                }
             };
 
-            let mut stream = Stream::Tcp(socket);
-            let Some(tls) = self.tls.clone() else { return (stream, remote) };
-            self.handshakes.spawn(async move {
-                stream.encrypt(&tls, HANDSHAKE_TIMEOUT).await.map(|()| (stream, remote))
-            });
+            open.retain(|connection| !connection.task.is_finished());
+            if open.len() >= connections_max && !close_oldest_idle(&mut open).await {
+                tracing::warn!(%remote, "too many HTTP requests at once");
+                continue;
+            }
+
+            let busy = Arc::default();
+            let task = tokio::spawn(self.clone().serve(stream, remote, Arc::clone(&busy)));
+            open.push_back(OpenConnection { task, busy });
         }
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+    async fn serve(self, socket: TcpStream, remote: SocketAddr, busy: Arc<tokio::sync::Mutex<()>>) {
+        let Self { routes, tls, mut ended } = self;
+        let mut stream = Stream::Tcp(socket);
+        if let Some(tls) = &tls
+            && stream.encrypt(tls, HANDSHAKE_TIMEOUT).await.is_err()
+        {
+            return;
+        }
+
+        let handle = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+            request.extensions_mut().insert(ConnectInfo(remote));
+            let routes = routes.clone();
+            let busy = Arc::clone(&busy);
+            async move {
+                let _busy = busy.lock().await;
+                routes.oneshot(request).await
+            }
+        });
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+        let mut serving = pin!(http.serve_connection(TokioIo::new(stream), handle));
+
+        // An error concerns only this client.
+        tokio::select! {
+            _ = &mut serving => return,
+            () = stopped(&mut ended) => serving.as_mut().graceful_shutdown(),
+        }
+        let _ = serving.await;
     }
+}
+
+/// Returns false if every connection has a request in progress.
+async fn close_oldest_idle(open: &mut VecDeque<OpenConnection>) -> bool {
+    let idle = open.iter().enumerate().find_map(|(position, connection)| {
+        Some((position, Arc::clone(&connection.busy).try_lock_owned().ok()?))
+    });
+    let Some((position, _no_new_request)) = idle else { return false };
+    let Some(connection) = open.remove(position) else { return false };
+
+    // Its descriptor is free once the task has ended.
+    connection.task.abort();
+    let _ = connection.task.await;
+    true
 }

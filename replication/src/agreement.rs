@@ -9,7 +9,6 @@
 //! - The wait skips a peer that is down or refuses the account.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use config::SiteRole;
@@ -19,6 +18,7 @@ use model::VersionVector;
 
 use super::replicator::{PEER_POLL, PeerSite, Replicator};
 use super::send::probe_peer;
+use crate::Lane;
 use crate::host::Replica;
 
 /// The first delay between polls of a peer. It doubles up to `PAUSE_MAX`.
@@ -181,13 +181,14 @@ impl PeerSite {
     /// Ends the delay after a refusal. The peer has shown that it has the account open, and may be waiting for it.
     pub(crate) fn retry_if_refused(&self, account: &Arc<dyn Replica>) {
         if let Some(stream) = self.streams.lock().get(&account.id()).filter(|stream| stream.is_refused()) {
+            stream.promote(Lane::Live);
             stream.retry();
         }
     }
 
     /// Waits until the peer is known to be down.
     async fn wait_until_down(&self) {
-        while !self.was_called.load(Ordering::Relaxed) || *self.up.borrow() {
+        while !self.is_down() {
             tokio::time::sleep(PEER_POLL).await;
         }
     }

@@ -43,7 +43,7 @@ impl Replicator {
             let skew_ms =
                 peer.clock.unix_ms(now_ms).map_or(0, |theirs| theirs.abs_diff(time::unix_us() / 1000));
             let is_returning_changes =
-                peer.streams.lock().values().any(|stream| stream.awaits_lost_changes(self.slot));
+                peer.all_streams().iter().any(|stream| stream.awaits_lost_changes(self.slot));
 
             PeerEvidence {
                 catalog: self.catalog_agreement(peer),

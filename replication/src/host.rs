@@ -124,6 +124,8 @@ impl GenerationId {
 pub struct ClosedVersion {
     pub lsn: u64,
     pub seen: VersionVector,
+    /// True if a peer site had not acknowledged all of them when the account was closed.
+    pub had_unsent: bool,
 }
 
 /// This site's copy of an account.

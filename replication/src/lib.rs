@@ -32,6 +32,7 @@ pub use peer::clock_skew::SkewEstimator;
 pub use receive::partial_bodies::PartialBodies;
 pub use send::backoff::{CatchUp, StreamProgress};
 pub use send::rate_limit::BandwidthLimiter;
+pub use send::window::Lane;
 
 /// Log target for audit events: changes of the serving site or UID home, and changes that were blocked or
 /// approved. They are logged at every log level.

@@ -31,7 +31,8 @@ use rpc::replication::SiteHeartbeat;
 use rpc::tls::NodeTls;
 use store::spool::Incoming;
 use thread_safe::ThreadSafe;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
 
 use crate::compare::scrub::ScrubSchedule;
 use crate::error::ReplicationError;
@@ -49,9 +50,9 @@ use crate::send::catch_up::CatchUpProgress;
 use crate::send::scheduler::SendScheduler;
 use crate::send::semi_sync::PeerAcks;
 use crate::send::stream::ReplicationStream;
-use crate::status::by_level;
+use crate::send::window::StreamWindow;
 use crate::survey::SurveyReports;
-use crate::{AUDIT, PartialBodies, SkewEstimator};
+use crate::{AUDIT, Lane, PartialBodies, SkewEstimator};
 
 /// After this long without a heartbeat, a peer is no longer relied on to assign UIDs (R-U3).
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,11 +62,6 @@ pub(crate) const PEER_POLL: Duration = Duration::from_millis(20);
 const PREFERRED_WAIT: Duration = Duration::from_secs(2);
 /// In `semi-require` mode, the outcome is reported as unknown if no peer confirms within this time.
 const REQUIRED_WAIT: Duration = Duration::from_secs(20);
-/// A warning is logged when a peer's lag exceeds this. Recovery is logged when the lag falls to
-/// `CAUGHT_UP_MS`.
-const LATE_MS: u64 = 60_000;
-const DAY_MS: u64 = 86_400_000;
-const CAUGHT_UP_MS: u64 = 5_000;
 /// How long a peer's report of a full volume remains valid.
 const FULL_FOR_MS: u64 = 60_000;
 pub(crate) const PAUSED: &str = "it was paused by `roost replication pause`";
@@ -86,9 +82,9 @@ pub struct Replicator {
     pub(crate) modes: AckModes,
     /// `replication.strict_uids`.
     pub has_strict_uids: bool,
-    /// Queue of changed accounts.
-    pub(crate) changes: mpsc::UnboundedSender<Arc<dyn Replica>>,
-    pub(crate) change_receiver: Mutex<Option<mpsc::UnboundedReceiver<Arc<dyn Replica>>>>,
+    /// Runs the streams, which owners' threads start.
+    pub(crate) runtime: Handle,
+    is_started: AtomicBool,
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     /// Counts the messages that no peer confirmed in time.
     pub(crate) unconfirmed: Counter,
@@ -137,8 +133,8 @@ pub struct PeerSite {
     /// space.
     pub(crate) full_ms: AtomicU64,
     pub(crate) up: watch::Sender<bool>,
-    /// True once `up` has been set.
-    pub(crate) was_up: AtomicBool,
+    /// True if the catch-up scan has left out accounts because the peer was down.
+    pub(crate) is_unscanned: AtomicBool,
     /// True once the first heartbeat has succeeded or failed.
     pub(crate) was_called: AtomicBool,
     /// True if an operator has paused replication with this peer in both directions.
@@ -146,6 +142,7 @@ pub struct PeerSite {
     pub(crate) mode: ReplicationMode,
     pub(crate) policy: PeerPolicy,
     pub(crate) scheduler: SendScheduler,
+    pub(crate) window: StreamWindow,
     pub(crate) acks: PeerAcks,
     /// Why the peer is down.
     pub(crate) down_reason: Mutex<String>,
@@ -184,7 +181,6 @@ impl Replicator {
 
         let superblock = store::paths::superblock(&config.mail.root);
         let directory = superblock.parent().map_or_else(|| config.mail.root.clone(), PathBuf::from);
-        let (changes, receiver) = mpsc::unbounded_channel();
 
         let replicator = Arc::new(Self {
             own,
@@ -194,8 +190,8 @@ impl Replicator {
             metrics: metrics.clone(),
             has_strict_uids: config.replication.strict_uids,
             modes: AckModes::new(&config.replication.accounts.0),
-            changes,
-            change_receiver: Mutex::new(Some(receiver)),
+            runtime: Handle::try_current()?,
+            is_started: AtomicBool::new(false),
             host: OnceLock::new(),
             unconfirmed: metrics.unconfirmed.clone(),
             fs: Arc::clone(fs),
@@ -262,11 +258,12 @@ impl Replicator {
             full_ms: AtomicU64::new(0),
             up: watch::Sender::new(false),
             was_called: AtomicBool::new(false),
-            was_up: AtomicBool::new(false),
+            is_unscanned: AtomicBool::new(false),
             paused: AtomicBool::new(paused),
             mode: site.mode,
             policy: PeerPolicy::new(slot, site),
             scheduler: SendScheduler::new(),
+            window: StreamWindow::default(),
             acks: PeerAcks::default(),
             down_reason: Mutex::new("it has not answered yet".to_owned()),
             is_lagging: AtomicBool::new(false),
@@ -295,20 +292,26 @@ impl Replicator {
     }
 
     /// Reports that the account has committed changes that peers may lack. Does not block.
-    pub fn notify_changed(&self, account: &Arc<dyn Replica>) {
-        if !self.peers.is_empty() {
-            // The receiver is gone during shutdown.
-            let _ = self.changes.send(Arc::clone(account));
+    pub fn notify_changed(self: &Arc<Self>, account: &Arc<dyn Replica>, lane: Lane) {
+        for peer in &self.peers {
+            crate::send::wake_stream(self, peer, account, lane);
+        }
+    }
+
+    /// Lets the account's streams connect at once, because a client is waiting for them.
+    pub fn hurry(&self, account: AccountId) {
+        for peer in &self.peers {
+            peer.hurry(account);
         }
     }
 
     /// Makes the stream ask the peer which bodies it lacks, even if it has all operations. Called when the
     /// peer reports that bodies arrived or were lost.
-    pub(crate) fn request_body_check(&self, peer: &PeerSite, account: &Arc<dyn Replica>) {
+    pub(crate) fn request_body_check(self: &Arc<Self>, peer: &PeerSite, account: &Arc<dyn Replica>) {
         if let Some(stream) = peer.streams.lock().get(&account.id()) {
             stream.request_body_check();
         }
-        self.notify_changed(account);
+        self.notify_changed(account, Lane::Live);
     }
 
     /// The effective replication mode for this peer and user.
@@ -372,6 +375,10 @@ impl Replicator {
             &[]
         };
 
+        for peer in self.semi_sync_peers(user) {
+            peer.hurry(account.account);
+        }
+
         let requires = self.requires_ack(user);
         let there = |peer: &Arc<PeerSite>| {
             let peer = Arc::clone(peer);
@@ -432,8 +439,7 @@ impl Replicator {
 
     /// Waits until every peer has been tried and is down.
     pub async fn wait_until_all_down(&self) {
-        let may_answer = |peer: &Arc<PeerSite>| !peer.was_called.load(Ordering::Relaxed) || *peer.up.borrow();
-        while self.peers.iter().any(may_answer) {
+        while !self.peers.iter().all(|peer| peer.is_down()) {
             tokio::time::sleep(PEER_POLL).await;
         }
     }
@@ -444,14 +450,14 @@ impl Replicator {
     }
 
     /// Retries the account's streams at once, skipping any backoff, and schedules a digest comparison.
-    pub fn retry(&self, account: &Arc<dyn Replica>) {
+    pub fn retry(self: &Arc<Self>, account: &Arc<dyn Replica>) {
         for peer in &self.peers {
             peer.scrub.request(account.id());
             for stream in peer.streams.lock().values().filter(|stream| stream.user == account.user()) {
                 stream.retry();
             }
         }
-        self.notify_changed(account);
+        self.notify_changed(account, Lane::Live);
     }
 
     /// Pauses or resumes replication with a peer in both directions. The setting survives node restarts.
@@ -504,6 +510,7 @@ impl Replicator {
             let mut ended = ended.clone();
             let mut removed = peer.removed.subscribe();
             let host = Arc::clone(&host);
+            tokio::spawn(Arc::clone(&peer).watch_lag(Arc::clone(&replicator), ended.clone()));
             tokio::spawn(async move {
                 tokio::select! {
                     () = crate::peer::heartbeat::heartbeat_loop(&replicator, &peer) => {}
@@ -515,24 +522,10 @@ impl Replicator {
             });
         }
 
-        let Some(mut receiver) = self.change_receiver.lock().take() else { return };
+        if self.is_started.swap(true, Ordering::Relaxed) {
+            return;
+        }
         tokio::spawn(crate::receive::missing_bodies::watch(Arc::clone(&host), ended.clone()));
-
-        let replicator = Arc::clone(self);
-        let mut over = ended.clone();
-        tokio::spawn(async move {
-            loop {
-                let account = tokio::select! {
-                    account = receiver.recv() => account,
-                    _ = over.wait_for(|ended| *ended) => return,
-                };
-                let Some(account) = account else { return };
-                for peer in &replicator.peers {
-                    crate::send::wake_stream(&replicator, peer, &account);
-                }
-            }
-        });
-
         tokio::spawn(crate::refill::watch(Arc::clone(self), host, ended.clone()));
         tokio::spawn(crate::send::catch_up::run(Arc::clone(self), ended.clone()));
     }
@@ -559,7 +552,7 @@ impl Replicator {
         for peer in &self.peers {
             peer.guards.retain(is_here);
             // A stream that is parked, or whose peer is down, ends when it is woken.
-            for stream in peer.streams.lock().values().filter(|stream| stream.account.has_moved()) {
+            for stream in peer.all_streams().iter().filter(|stream| stream.account.has_moved()) {
                 stream.retry();
             }
         }
@@ -614,63 +607,21 @@ impl PeerSite {
         self.paused.load(Ordering::Relaxed)
     }
 
-    /// Updates the lag metrics and logs any lag warnings.
-    pub(crate) fn update_lag(&self) {
-        let behind: Vec<_> = {
-            let now_ms = crate::time::unix_us() / 1000;
-            self.streams.lock().values().filter_map(|stream| stream.lag(now_ms)).collect()
-        };
-        let lag_ms = behind.iter().map(|behind| behind.lag_ms).max().unwrap_or(0);
-        let parked = behind.iter().filter(|behind| behind.is_parked).count();
-        let changes = behind.iter().filter_map(|behind| behind.changes).sum::<u64>();
-
-        let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        self.peer_metrics.lag.set(lag_ms as f64 / 1000.0);
-        self.peer_metrics.accounts_behind.set(wide(behind.len() as u64));
-        self.peer_metrics.changes_behind.set(wide(changes));
-        self.peer_metrics.parked.set(wide(parked as u64));
-        self.peer_metrics.set_levels(&by_level(&behind));
-        self.log_lag(lag_ms, behind.len(), parked);
+    /// Unlike `up`, this is false until the first heartbeat has ended.
+    pub(crate) fn is_down(&self) -> bool {
+        self.was_called.load(Ordering::Relaxed) && !*self.up.borrow()
     }
 
-    /// Logs when the peer starts to lag and when it has caught up.
-    fn log_lag(&self, lag_ms: u64, accounts: usize, parked: usize) {
-        self.log_lag_days(lag_ms / DAY_MS, accounts);
-        let was_late = self.is_lagging.load(Ordering::Relaxed);
-        let is_late = lag_ms > if was_late { CAUGHT_UP_MS } else { LATE_MS };
-        self.is_lagging.store(is_late, Ordering::Relaxed);
-        if was_late == is_late {
-            return;
-        }
-
-        let site = &self.name;
-        let lag_s = lag_ms / 1000;
-        if is_late {
-            tracing::warn!(
-                site,
-                lag_s,
-                accounts,
-                parked,
-                "a peer site is more than a minute behind; run `roost replication status` for the \
-                 accounts and the cause"
-            );
-        } else {
-            tracing::info!(site, lag_s, "another site has caught up");
+    fn hurry(&self, account: AccountId) {
+        if !self.is_down()
+            && let Some(stream) = self.streams.lock().get(&account)
+        {
+            stream.promote(Lane::Awaited);
         }
     }
 
-    /// Repeats the warning for each day of lag, because records of removals are kept until the peer has
-    /// received them (R-GC1).
-    fn log_lag_days(&self, days: u64, accounts: usize) {
-        if self.lag_days.swap(days, Ordering::Relaxed) < days {
-            tracing::warn!(
-                site = self.name,
-                days,
-                accounts,
-                "a peer site is a day or more behind; all data that it needs to catch up is being \
-                 kept. If it is permanently gone, run `roost replication remove`, or remove it from \
-                 [[replication.site]]"
-            );
-        }
+    /// A copy of the list, so that a walk through many streams does not delay the owners' commits.
+    pub(crate) fn all_streams(&self) -> Vec<Arc<ReplicationStream>> {
+        self.streams.lock().values().cloned().collect()
     }
 }

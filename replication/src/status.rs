@@ -116,17 +116,16 @@ impl Replicator {
     /// This node's view of each peer, for one user or for all accounts with a stream.
     pub fn status(&self, user: Option<&str>) -> Vec<SiteStatus> {
         let now_ms = time::unix_us() / 1000;
-        // Read the scan's progress first. Otherwise it could include accounts whose streams started after the
-        // list below was built.
-        let looked = self.catch_up_status();
-
         let each = self.peers.iter().map(|peer| {
-            let lines = peer.streams.lock();
-            let about = lines.values().filter(|stream| user.is_none_or(|user| stream.user == user));
+            // Read the scan's progress first. Otherwise it could include accounts whose streams started after the
+            // list below was built.
+            let looked = self.catch_up_status(peer);
+            let streams = peer.all_streams();
+            let about = streams.iter().filter(|stream| user.is_none_or(|user| stream.user == user));
             let (users, behind): (Vec<_>, Vec<_>) =
                 about.filter_map(|stream| Some((&stream.user, stream.lag(now_ms)?))).unzip();
             let levels = by_level(&behind);
-            let seen = user.and_then(|user| lines.values().find(|stream| stream.user == user)?.versions());
+            let seen = user.and_then(|user| streams.iter().find(|stream| stream.user == user)?.versions());
 
             let mut behind: Vec<_> = users
                 .into_iter()
@@ -150,7 +149,7 @@ impl Replicator {
                 paused: peer.is_paused(),
                 trouble: (!up).then(|| peer.down_reason.lock().clone()),
                 lag_seconds: behind.first().map_or(0.0, |account| account.lag_seconds),
-                looked: looked.clone(),
+                looked,
                 behind,
                 levels,
                 seen,

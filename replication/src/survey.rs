@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - The peer reports what it has now (R-JR5). A restored site reports an older version, or none.
-//! - An account that either site cannot describe is left to a stream, as is every account of a peer that does not answer.
+//! - An account that either site cannot describe is left to a stream, as is every account if the survey fails.
+//! - For a peer that is down, only the accounts that were closed with changes unsent are left to a stream.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -22,8 +23,6 @@ use crate::{time, wire};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPTS: u32 = 3;
-/// For this long after its start, a node waits for a peer's first answer. Without one it has to open its accounts.
-const FIRST_CONTACT: Duration = Duration::from_secs(15);
 
 /// The outcome of the surveys for accounts that have not been used since.
 #[derive(Default)]
@@ -65,20 +64,22 @@ impl Replicator {
         // A late heartbeat can look like a peer's restart, which voids the answers.
         for _ in 0..ATTEMPTS {
             let before = resets();
-            self.ask_peers(host, &entries).await;
-            let equal = self.settle_equal(host, &entries);
+            let closed = self.ask_peers(host, &entries).await;
+            let mut equal = self.settle_equal(host, &entries);
             if resets() == before {
+                equal.extend(self.postpone_for_outage(host, &closed));
                 return equal;
             }
         }
         HashSet::new()
     }
 
-    async fn ask_peers(&self, host: &dyn Host, entries: &[Entry]) {
+    /// Returns the accounts that a peer was not known to have, and whose versions this site knows.
+    async fn ask_peers(&self, host: &dyn Host, entries: &[Entry]) -> Vec<(Entry, ClosedVersion)> {
         let is_lacking = |entry: &&Entry| self.lacking_peers(host, entry).next().is_some();
         let entries: Vec<Entry> = entries.iter().filter(is_lacking).cloned().collect();
         if entries.is_empty() {
-            return;
+            return Vec::new();
         }
 
         let versions = host.closed_versions(&entries).await.unwrap_or_default();
@@ -92,6 +93,27 @@ impl Replicator {
                 tracing::debug!(site = peer.name, %why, "the survey failed; the accounts will be opened");
             }
         }
+        closed
+    }
+
+    /// The accounts that had nothing to send, and that only peers which are down could lack.
+    fn postpone_for_outage(&self, host: &dyn Host, closed: &[(Entry, ClosedVersion)]) -> Vec<AccountId> {
+        let mut postponed = Vec::new();
+        for (entry, _) in closed.iter().filter(|(_, version)| !version.had_unsent) {
+            let lacking: Vec<_> = self.lacking_peers(host, entry).collect();
+            if !lacking.is_empty() && lacking.iter().all(|peer| peer.is_down()) {
+                for peer in lacking {
+                    peer.is_unscanned.store(true, Ordering::Relaxed);
+                }
+                postponed.push(entry.record.id());
+            }
+        }
+        postponed
+    }
+
+    /// Whether a peer that gets the user's changes has not acknowledged the journal up to `lsn`.
+    pub fn has_unsent(&self, account: GenerationId, user: &str, lsn: u64) -> bool {
+        self.peers.iter().any(|peer| peer.policy.sends(user) && !peer.acked.covers(account, lsn))
     }
 
     /// The accounts that all peers are known to have, and that are not due for a comparison.
@@ -109,7 +131,9 @@ impl Replicator {
         }
 
         let unix_ms = time::unix_us() / 1000;
-        equal.retain(|account| !self.peers.iter().any(|peer| peer.scrub.is_due(*account, unix_ms)));
+        let is_due =
+            |account| self.peers.iter().any(|peer| !peer.is_down() && peer.scrub.is_due(account, unix_ms));
+        equal.retain(|account| !is_due(*account));
         equal
     }
 
@@ -128,7 +152,7 @@ impl Replicator {
     ) -> Result<(), ReplicationError> {
         let sent: Vec<_> =
             closed.iter().filter(|(entry, _)| peer.policy.sends(entry.user().as_str())).collect();
-        if sent.is_empty() || !self.is_up_after_first_contact(peer).await {
+        if sent.is_empty() || !*peer.up.borrow() {
             return Ok(());
         }
 
@@ -151,14 +175,6 @@ impl Replicator {
             }
         }
         Ok(())
-    }
-
-    async fn is_up_after_first_contact(&self, peer: &PeerSite) -> bool {
-        let mut up = peer.up.subscribe();
-        if !peer.was_up.load(Ordering::Acquire) && !peer.is_paused() {
-            let _ = tokio::time::timeout_at((self.began + FIRST_CONTACT).into(), up.wait_for(|up| *up)).await;
-        }
-        *up.borrow()
     }
 }
 

@@ -58,8 +58,6 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
         let up = *peer.up.borrow();
 
         let Some(HeartbeatResult { answer, new_channel, took }) = greeted else {
-            peer.update_lag();
-            replicator.prune();
             if peer.is_paused() {
                 in_flight.clear();
                 peer.mark_down(PAUSED.to_owned());
@@ -119,6 +117,9 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
                 }
                 replicator.on_heartbeat_reply(peer, &reply);
                 peer.mark_up();
+                if !up {
+                    replicator.wake_catch_up.notify_one();
+                }
             }
             (Err(_), Some(_)) if up => {}
             (Err(why), new_channel) => match better.take() {
@@ -168,17 +169,21 @@ impl PeerSite {
         has_gone_on
     }
 
-    fn mark_up(&self) {
+    /// Returns whether the state has changed. Only then are the streams woken, of which there may be many.
+    fn set_up(&self, is_up: bool) -> bool {
+        let has_changed = self.up.send_if_modified(|up| std::mem::replace(up, is_up) != is_up);
         self.was_called.store(true, Ordering::Relaxed);
-        if !self.up.send_replace(true) {
-            self.was_up.store(true, Ordering::Release);
+        has_changed
+    }
+
+    fn mark_up(&self) {
+        if self.set_up(true) {
             tracing::info!(site = self.name, "another site answers");
         }
     }
 
     fn mark_down(&self, why: String) {
-        self.was_called.store(true, Ordering::Relaxed);
-        if self.up.send_replace(false) {
+        if self.set_up(false) {
             tracing::warn!(site = self.name, why, "another site does not answer");
         }
         *self.down_reason.lock() = why;

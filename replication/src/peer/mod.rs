@@ -5,6 +5,7 @@ pub(crate) mod ack_mode;
 pub(crate) mod clock;
 pub mod clock_skew;
 pub(crate) mod heartbeat;
+mod lag;
 pub(crate) mod list;
 pub(crate) mod policy;
 pub(crate) mod restart_check;

@@ -11,6 +11,8 @@
 //!   away.
 //! - An account's change time and journal position come from its witness, without opening it. An account that
 //!   the peers are known to have in full is skipped, as is one that a [survey](crate::survey) finds equal.
+//! - If the survey has passed over accounts because a peer was down, the scan starts again when that peer returns.
+//! - Accounts are opened no faster than their streams get a place in the [window](super::window).
 //! - A node reports a complete scan only if it has checked each of its accounts since acquiring it.
 
 use std::cmp::Reverse;
@@ -33,8 +35,8 @@ use super::candidates::{Candidate, Candidates, Listing, stored_entry};
 use crate::error::ReplicationError;
 use crate::evidence::StrandedAccount;
 use crate::host::{GenerationId, Host};
-use crate::replicator::{PeerSite, Replicator};
-use crate::{send, time};
+use crate::replicator::{PEER_POLL, PeerSite, Replicator};
+use crate::{Lane, time};
 
 /// Pause after each account, to limit the effect on users.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -106,7 +108,7 @@ impl Replicator {
         }
     }
 
-    pub(crate) fn catch_up_status(&self) -> CatchUpStatus {
+    pub(crate) fn catch_up_status(&self, peer: &PeerSite) -> CatchUpStatus {
         let progress = self.progress.lock();
         let error = progress.listing_error.clone().or_else(|| progress.error.clone());
         let (Some(host), Some(buckets)) = (self.host.get(), &progress.buckets) else {
@@ -128,9 +130,10 @@ impl Replicator {
             }
         }
 
+        let is_unscanned = peer.is_unscanned.load(Ordering::Relaxed);
         CatchUpStatus {
-            all: done == of && !is_any_unowned && progress.listing_error.is_none(),
-            at: done.max(progress.at.min(of)),
+            all: done == of && !is_any_unowned && progress.listing_error.is_none() && !is_unscanned,
+            at: if is_unscanned { 0 } else { done.max(progress.at.min(of)) },
             of,
             trouble: error,
         }
@@ -185,6 +188,9 @@ impl CatchUpScan {
             if self.replicator.has_come.swap(false, Ordering::Relaxed) {
                 round = round.min(began.map_or(looked, |began| began + rest.min(ROUND_AFTER_OUTAGE)));
             }
+            if self.has_unscanned_peer_returned() {
+                round = looked;
+            }
 
             if looked >= round || listed.is_none_or(|listed| looked.duration_since(listed) >= USER_LIST_TTL) {
                 let all = self.users(&mut list).await;
@@ -196,7 +202,7 @@ impl CatchUpScan {
                 is_unsure = false;
             }
             if looked >= round {
-                queue.begin_round();
+                self.begin_round(&mut queue);
                 began = Some(looked);
                 round = looked + ROUND_INTERVAL;
             }
@@ -225,6 +231,10 @@ impl CatchUpScan {
                 continue;
             };
 
+            if self.has_unscanned_peer_returned() {
+                continue;
+            }
+
             let mut until = if has_looked && !is_unsure {
                 self.replicator.progress.lock().done.clone_from(&queue.held);
                 round
@@ -243,8 +253,31 @@ impl CatchUpScan {
         }
     }
 
+    fn has_unscanned_peer_returned(&self) -> bool {
+        let peers = &self.replicator.peers;
+        peers.iter().any(|peer| peer.is_unscanned.load(Ordering::Relaxed) && *peer.up.borrow())
+    }
+
+    fn begin_round(&self, queue: &mut CatchUpQueue) {
+        queue.begin_round();
+        let mut progress = self.replicator.progress.lock();
+        for peer in self.replicator.peers.iter().filter(|peer| *peer.up.borrow()) {
+            if peer.is_unscanned.swap(false, Ordering::Relaxed) {
+                progress.done.clear();
+            }
+        }
+    }
+
     /// Surveys the front of the queue and drops its equal accounts, or else checks the next user.
     async fn check_next(&self, queue: &mut CatchUpQueue) {
+        let peers = &self.replicator.peers;
+        let is_unready = |peer: &Arc<PeerSite>| {
+            if *peer.up.borrow() { peer.window.is_backlog_full() } else { !peer.is_down() }
+        };
+        if peers.iter().any(is_unready) {
+            return tokio::time::sleep(PEER_POLL).await;
+        }
+
         if let Some(accounts) = queue.begin_survey() {
             let equal = self.replicator.survey(&*self.host, &accounts).await;
             queue.remove_surveyed(&equal);
@@ -475,9 +508,7 @@ async fn check_account(
     };
     // Start the streams before the check completes, so that the account shows as behind until the peer
     // answers.
-    for peer in &replicator.peers {
-        send::wake_stream(replicator, peer, &account);
-    }
+    replicator.notify_changed(&account, Lane::Backlog);
     Ok(())
 }
 

@@ -20,7 +20,10 @@ pub(crate) mod scheduler;
 pub(crate) mod semi_sync;
 pub(crate) mod stream;
 pub(crate) mod stream_end;
+mod task;
+pub(crate) mod window;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,8 +31,8 @@ use std::time::Duration;
 use account::api::replication::{OutgoingRecord, PeerBacklog};
 use account::snapshot::VisibleVersion;
 use bytes::Bytes;
-use model::ownership::OwnerNode;
 use model::{EntryId, ModSeq, ReplicaId, VersionVector};
+use parking_lot::Mutex;
 use rpc::replication::{
     self as line_protocol, BatchAck, PIECE_BYTES_MAX, Receipt, ReplicationFrame, SiteCallError,
 };
@@ -48,13 +51,13 @@ use scheduler::{SendPermit, SendScheduler, TrafficClass};
 use semi_sync::AckedState;
 use stream::ReplicationStream;
 use stream_end::StreamEnd;
+pub(crate) use task::wake_stream;
+use window::Place;
 
 /// An idle stream is closed after this long.
 const IDLE: Duration = Duration::from_secs(30);
 /// Maximum number of peer nodes tried while following redirects to the owner.
 pub(crate) const REDIRECTS_MAX: u32 = 4;
-/// Delay before restarting a stream that ended without a refusal.
-const RESTART_DELAY: Duration = Duration::from_millis(100);
 /// Interval between checks that the peer has returned operations lost in a local rollback.
 const ROLLBACK_POLL: Duration = Duration::from_millis(50);
 /// The stream restarts if a batch is not acknowledged within this time.
@@ -69,28 +72,6 @@ const READ_AT_ONCE: usize = 32;
 const READ_BYTES: usize = 1 << 20;
 
 const UNEXPECTED_REPLY: &str = "unexpected reply from the peer site";
-
-/// Wakes the account's stream to this peer, or starts one.
-pub(crate) fn wake_stream(replicator: &Arc<Replicator>, peer: &Arc<PeerSite>, account: &Arc<dyn Replica>) {
-    if !peer.policy.sends(account.user()) {
-        return peer.acked.settle(account.generation_id());
-    }
-    let now_ms = time::unix_us() / 1000;
-    let mut lines = peer.streams.lock();
-    // An account that left this node and returned has a new handle. The old handle's stream ends.
-    if let Some(stream) = lines.get(&account.id()).filter(|stream| Arc::ptr_eq(&stream.account, account)) {
-        return stream.notify_changed(now_ms);
-    }
-    // A late notice from a closed handle must not displace the stream of the next one.
-    if account.has_moved() && lines.contains_key(&account.id()) {
-        return;
-    }
-
-    let stream = Arc::new(ReplicationStream::new(Arc::clone(account)));
-    stream.notify_changed(now_ms);
-    lines.insert(account.id(), Arc::clone(&stream));
-    tokio::spawn(StreamSender { replicator: Arc::clone(replicator), peer: Arc::clone(peer), stream }.run());
-}
 
 /// A newly opened stream and the state that the peer reported on it.
 pub(crate) struct PeerProbe {
@@ -197,85 +178,6 @@ struct StreamSender {
 }
 
 impl StreamSender {
-    async fn run(self) {
-        let mut up = self.peer.up.subscribe();
-        let mut any = self.peer.any.subscribe();
-        loop {
-            while !*up.borrow_and_update() {
-                if self.has_moved() && self.try_close() {
-                    return;
-                }
-                tokio::select! {
-                    // The sender is part of `self.peer`, so this cannot fail.
-                    _ = up.changed() => {}
-                    () = self.stream.retry_now.notified() => {}
-                }
-            }
-
-            any.mark_unchanged();
-            let ended = tokio::select! {
-                ended = self.serve() => ended,
-                _ = any.changed() => StreamEnd::Broken("the connection stopped responding".into()),
-                _ = up.wait_for(|up| !*up) => StreamEnd::Broken("the peer site is unreachable".into()),
-            };
-            self.stream.set_catch_up(None);
-
-            let ended = if self.has_moved() { StreamEnd::NotOurs } else { ended };
-            let wait = match ended {
-                StreamEnd::Idle | StreamEnd::NotOurs => {
-                    if self.try_close() {
-                        return;
-                    }
-                    RESTART_DELAY
-                }
-                StreamEnd::Broken(why) => {
-                    tracing::debug!(
-                        user = self.stream.user,
-                        site = self.peer.name,
-                        why,
-                        "stream broke; reconnecting"
-                    );
-                    RESTART_DELAY
-                }
-                StreamEnd::NotYet(why) => {
-                    tracing::debug!(
-                        user = self.stream.user,
-                        site = self.peer.name,
-                        why,
-                        "transient error; retrying"
-                    );
-                    self.stream.record_transient(why)
-                }
-                StreamEnd::Refused(why) => {
-                    let was_parked = self.stream.is_parked();
-                    let wait = self.stream.record_refusal(why.clone());
-                    // Log only once: thousands of accounts can be parked, each retrying every minute.
-                    if self.stream.is_parked() && !was_parked {
-                        let user = &self.stream.user;
-                        let site = &self.peer.name;
-                        tracing::warn!(
-                            target: AUDIT,
-                            user,
-                            site,
-                            why,
-                            "an account is parked: a peer site refuses its changes; other \
-                             accounts are unaffected. Fix the cause, then wait a minute or run \
-                             `roost replication retry USER`"
-                        );
-                    }
-                    wait
-                }
-            };
-
-            tokio::select! {
-                () = tokio::time::sleep(wait) => {}
-                () = self.stream.retry_now.notified() => {}
-                // The refusal may no longer apply when the peer comes back.
-                _ = up.wait_for(|up| !*up) => {}
-            }
-        }
-    }
-
     fn log_if_unparked(&self, was_parked: bool) {
         if was_parked {
             let user = &self.stream.user;
@@ -284,38 +186,9 @@ impl StreamSender {
         }
     }
 
-    /// Whether the account was handed over or taken over. Its new owner sends the remaining changes.
-    fn has_moved(&self) -> bool {
-        let account = &self.stream.account;
-        let owner = self.replicator.host.get().map(|host| host.owner(account.id()));
-        account.has_moved() || matches!(owner, Some(OwnerNode::Node(_)))
-    }
-
-    /// Unregisters the stream. Returns `false` instead if it has new changes to send.
-    fn try_close(&self) -> bool {
-        let mut lines = self.peer.streams.lock();
-        if self.stream.has_changes() && !self.has_moved() {
-            return false;
-        }
-
-        let id = self.stream.account.generation_id();
-        if lines.get(&id.account).is_some_and(|stream| Arc::ptr_eq(stream, &self.stream)) {
-            lines.remove(&id.account);
-            self.peer.acks.forget(id);
-            if self.stream.lag(time::unix_us() / 1000).is_some() {
-                // The handle was closed with changes unsent, as by a rename.
-                self.peer.acked.forget(id);
-                drop(lines);
-                self.replicator.check_again(id.account);
-            }
-        }
-        true
-    }
-
-    async fn serve(&self) -> StreamEnd {
-        match self.try_serve().await {
-            Ok(ended) | Err(ended) => ended,
-        }
+    async fn serve(&self, place: &Mutex<Place>) -> StreamEnd {
+        let Err(ended) = self.try_serve(place).await;
+        ended
     }
 
     async fn send_batch(
@@ -335,7 +208,7 @@ impl StreamSender {
         Ok(self.end_batch(call, self.shown(), false).await?)
     }
 
-    async fn try_serve(&self) -> Result<StreamEnd, StreamEnd> {
+    async fn try_serve(&self, place: &Mutex<Place>) -> Result<Infallible, StreamEnd> {
         let had = self.local_version().await?;
         let OpenedStream { mut call, peer_state: mut there, resume_offsets, .. } = self.open(&had).await?;
         self.record_state(&there.acked);
@@ -412,13 +285,9 @@ impl StreamSender {
                         continue;
                     }
 
-                    tokio::select! {
-                        () = self.stream.changed.notified() => {}
-                        () = tokio::time::sleep(IDLE) => return Ok(StreamEnd::Idle),
-                        // No batch is in flight, so this detects the end of the stream.
-                        heard = self.receipt(&mut call) => there = heard?,
+                    if let Some(heard) = self.await_change(&mut call, place).await? {
+                        there = heard;
                     }
-
                     continue;
                 }
                 PeerBacklog::State(state) => {
@@ -435,6 +304,25 @@ impl StreamSender {
                 }
             }
             self.await_ack(&mut call, &mut there, &mut in_flight).await?;
+        }
+    }
+
+    /// Keeps a stream that has caught up connected until the next change, if the window has room for that. Returns a
+    /// receipt that the peer has sent meanwhile.
+    async fn await_change(
+        &self,
+        call: &mut line_protocol::ReplicationCall,
+        place: &Mutex<Place>,
+    ) -> Result<Option<PeerReceipt>, StreamEnd> {
+        if !self.peer.window.try_stand(&mut place.lock()) {
+            return if self.stream.has_changes() { Ok(None) } else { Err(StreamEnd::Idle) };
+        }
+
+        tokio::select! {
+            () = self.stream.changed.notified() => Ok(None),
+            () = tokio::time::sleep(IDLE) => Err(StreamEnd::Idle),
+            // No batch is in flight, so this detects the end of the stream.
+            heard = self.receipt(call) => heard.map(Some),
         }
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use crate::compare::plan::ops_ahead;
 use crate::host::Replica;
 use crate::status::SiteVersions;
-use crate::{CatchUp, StreamProgress};
+use crate::{CatchUp, Lane, StreamProgress};
 
 pub(crate) struct ReplicationStream {
     pub(crate) user: String,
@@ -19,12 +19,15 @@ pub(crate) struct ReplicationStream {
     pub(crate) changed: Notify,
     /// Signalled to end the delay before a retry.
     pub(crate) retry_now: Notify,
+    /// Signalled when the stream has moved to a more urgent lane.
+    pub(crate) promoted: Notify,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     progress: StreamProgress,
+    lane: Lane,
     /// True if the account changed after the sender last checked it. The stream must not end while this is
     /// set.
     fresh: bool,
@@ -55,18 +58,37 @@ impl ReplicationStream {
             account,
             changed: Notify::new(),
             retry_now: Notify::new(),
+            promoted: Notify::new(),
             state: Mutex::default(),
         }
     }
 
-    pub(crate) fn notify_changed(&self, now_ms: u64) {
+    pub(crate) fn notify_changed(&self, now_ms: u64, lane: Lane) {
         let shown = self.account.snapshot().and_then(|snapshot| snapshot.shown.clone());
         let mut state = self.state.lock();
         state.progress.record_change(now_ms, shown.as_ref().map(|shown| shown.modseq));
         state.local = shown.map(|shown| shown.seen);
         state.fresh = true;
         drop(state);
+        self.promote(lane);
         self.changed.notify_one();
+    }
+
+    pub(crate) fn lane(&self) -> Lane {
+        self.state.lock().lane
+    }
+
+    /// Moves the stream to `lane`, unless it is in a more urgent one.
+    pub(crate) fn promote(&self, lane: Lane) {
+        let mut state = self.state.lock();
+        if lane > state.lane {
+            state.lane = lane;
+            self.promoted.notify_waiters();
+        }
+    }
+
+    pub(crate) fn join_backlog(&self) {
+        self.state.lock().lane = Lane::Backlog;
     }
 
     pub(crate) fn retry(&self) {
@@ -83,7 +105,12 @@ impl ReplicationStream {
     pub(crate) fn mark_caught_up(&self) -> bool {
         let mut state = self.state.lock();
         state.catch_up = Some(CatchUp::Stream);
-        !state.fresh && state.progress.mark_caught_up()
+        if state.fresh {
+            return false;
+        }
+
+        state.lane = Lane::Backlog;
+        state.progress.mark_caught_up()
     }
 
     /// Records how changes are being sent. `None` means that the stream is not connected.

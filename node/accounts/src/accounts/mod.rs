@@ -47,6 +47,7 @@ use locking::QuorumStatus;
 use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
 use parking_lot::Mutex;
+use replication::Lane;
 use replication::replicator::Replicator;
 use replication::standby::Standby;
 use store::dovecot::StoreKind;
@@ -532,15 +533,19 @@ impl Account {
     fn publish(&self, owner: &Owner) {
         self.note_journal(owner);
         self.needs_rescans.store(owner.needs_rescans(), Ordering::Release);
+        let mut lane = Lane::Backlog;
         let is_new = self.snapshot.send_if_modified(|held| {
             let new = owner.snapshot();
+            if held.as_ref().is_some_and(|held| held.last_own != new.last_own) {
+                lane = Lane::Live;
+            }
             let changed = held.as_ref().is_none_or(|held| !Arc::ptr_eq(held, &new));
             *held = Some(new);
             changed
         });
 
         if is_new && let Some(this) = self.this.upgrade() {
-            this.offer_to_peers(owner.snapshot().lsn);
+            this.offer_to_peers(owner.snapshot().lsn, lane);
             self.report_usage();
             self.list_hold(owner);
             self.index_shares(&owner.snapshot());

@@ -129,6 +129,7 @@ impl Account {
             return Ok(());
         }
 
+        replicator.hurry(self.id);
         let agreement = replicator.agree(&self.replica(), &VersionVector::default(), until).await;
         match agreement {
             Agreement::Reached => self.rollback_check.has_arrived.store(true, Ordering::Release),
@@ -149,6 +150,7 @@ impl Account {
             }
             Err(refused) => return Err(refused.into()),
         };
+        replicator.hurry(self.id);
         replicator.agree(&self.replica(), &status.version, until).await;
         known.end_agreement();
         Ok(())
@@ -197,6 +199,7 @@ impl Account {
             return;
         }
 
+        self.shared.replicator.hurry(self.id);
         let mut past = self.rollback_check.wait.subscribe();
         let heard = tokio::time::timeout(WAIT, async {
             tokio::select! {

@@ -14,7 +14,7 @@ use catalog::Entry;
 use journal::SegmentName;
 use model::{AccountId, VersionVector};
 use nfs_compat::{Fs, replace_unsynced};
-use replication::host::ClosedVersion;
+use replication::host::{ClosedVersion, Replica as _};
 use serde::{Deserialize, Serialize};
 use store::paths::Home;
 
@@ -32,6 +32,9 @@ struct VersionNote {
     lsn: u64,
     modseq: u64,
     seen: VersionVector,
+    /// Release 0.3.0 does not write this.
+    #[serde(default)]
+    had_unsent: bool,
 }
 
 impl Account {
@@ -49,7 +52,9 @@ impl Account {
 
         let fs = &*self.shared.fs;
         let file = self.version_file();
-        let note = VersionNote { lsn: snapshot.lsn, modseq: shown.modseq.0, seen: shown.seen.clone() };
+        let had_unsent = self.shared.replicator.has_unsent(self.generation_id(), &self.user, snapshot.lsn);
+        let note =
+            VersionNote { lsn: snapshot.lsn, modseq: shown.modseq.0, seen: shown.seen.clone(), had_unsent };
         if read(fs, &file).as_ref() != Some(&note)
             && let Ok(bytes) = serde_json::to_vec(&note)
             && let Err(error) = replace(fs, &file, &bytes)
@@ -88,8 +93,11 @@ impl AccountDirectory {
         let length = fs.metadata(&journal.join(last.to_string())).ok()?.length;
 
         let is_last = last == SegmentName { epoch: witness.epoch, segment: witness.segment };
-        (is_last && length == u64::from(witness.length))
-            .then_some(ClosedVersion { lsn: note.lsn, seen: note.seen })
+        (is_last && length == u64::from(witness.length)).then_some(ClosedVersion {
+            lsn: note.lsn,
+            seen: note.seen,
+            had_unsent: note.had_unsent,
+        })
     }
 }
 

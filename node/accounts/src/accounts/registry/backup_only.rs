@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use account::Request;
 use account::api::replication::SyncRequest;
+use replication::Lane;
 
 use crate::accounts::Account;
 
@@ -65,15 +66,15 @@ impl Account {
             && self.snapshot().is_some()
             && let Some(this) = self.this.upgrade()
         {
-            self.shared.replicator.notify_changed(&this.replica());
+            self.shared.replicator.notify_changed(&this.replica(), Lane::Backlog);
         }
     }
 
     /// Tells replication of a new snapshot, which ends at `lsn`.
-    pub(in crate::accounts) fn offer_to_peers(self: &Arc<Self>, lsn: u64) {
+    pub(in crate::accounts) fn offer_to_peers(self: &Arc<Self>, lsn: u64, lane: Lane) {
         let state = *self.backup_only.lock();
         match state {
-            None => self.shared.replicator.notify_changed(&self.replica()),
+            None => self.shared.replicator.notify_changed(&self.replica(), lane),
             Some(BackupOnly::Replicated { lsn_before_opening }) if lsn != lsn_before_opening => {
                 self.end_backup_only()
             }

@@ -30,6 +30,9 @@ section! {
         user_read_rate: Size = Size::mebibytes(64),
         /// The memory for open accounts. Above it, unused ones are closed, least recently used first.
         account_memory: Size = Size::mebibytes(1024),
+        /// Maximum threads that change accounts, and as many again that read mail. They start on demand, and mostly
+        /// wait for the volume. It is reduced if the open file limit is too low.
+        account_threads: u32 = 256,
         /// Maximum unauthenticated connections per address.
         connections_unauthenticated: u32 = 100,
         /// Maximum mailboxes per account.
@@ -78,6 +81,7 @@ pub(super) fn check(limits: &Limits, reader: &mut Reader<'_>) {
         ("limits.connections", limits.connections, 1_000_000),
         ("limits.connections_per_user", limits.connections_per_user, 1_000_000),
         ("limits.connections_unauthenticated", limits.connections_unauthenticated, 1_000_000),
+        ("limits.account_threads", limits.account_threads, 4096),
         ("limits.mailboxes", limits.mailboxes, 1_000_000),
         ("limits.recipients", limits.recipients, 100_000),
         ("limits.login_attempts", limits.login_attempts, 1000),

@@ -54,6 +54,11 @@ pub const SUSPENDED: &str = "the mail volume does not answer";
 pub enum NotRun {
     #[error("{SUSPENDED}")]
     Suspended,
+    /// A file call for the job's account has not returned.
+    #[error("the account's home does not answer")]
+    Stuck,
+    #[error("too much work is waiting for the mail volume")]
+    Overloaded,
     /// The job panicked, or the node has stopped.
     #[error("the I/O thread stopped before it finished the job")]
     Died,

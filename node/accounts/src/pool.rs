@@ -1,8 +1,9 @@
 //! A thread pool for blocking work. Each account runs on one thread at a time.
 //!
 //! Invariants:
-//! - The pool grows to the peak number of concurrent jobs, but never beyond its limit, however long jobs
-//!   take.
+//! - The pool grows to the peak number of concurrent jobs, up to its limit. Only threads that are stuck in a file call
+//!   are replaced beyond that, and their number is bounded too.
+//! - More urgent jobs start first. Each of the less urgent kinds gets at most an eighth of the threads.
 //! - A job is queued at most once, and not while it runs. It therefore needs no lock against itself.
 //! - The pool never waits for async tasks.
 //! - A job goes to the thread that worked last, whose stack and heap are still in the processor's caches.
@@ -18,6 +19,53 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::time;
+
+/// How many stuck threads are replaced, for each thread of the limit.
+const REPLACEMENTS_PER_THREAD: usize = 3;
+
+tokio::task_local! {
+    static URGENCY: Urgency;
+}
+
+/// Who waits for a job. The most urgent comes first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Urgency {
+    Client,
+    /// Replication, and a message to many recipients.
+    Bulk,
+    /// Write-back, rescans and closing, for which nobody waits.
+    #[default]
+    Upkeep,
+}
+
+impl Urgency {
+    pub const ALL: [Self; 3] = [Self::Client, Self::Bulk, Self::Upkeep];
+
+    /// The urgency of the calling task.
+    pub fn current() -> Self {
+        URGENCY.try_with(|urgency| *urgency).unwrap_or(Self::Client)
+    }
+
+    /// Gives this urgency to the requests that `work` sends to accounts.
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        URGENCY.scope(self, work)
+    }
+
+    fn share_of(self, threads: usize) -> usize {
+        match self {
+            Self::Client => threads,
+            Self::Bulk | Self::Upkeep => threads.div_ceil(8),
+        }
+    }
+}
+
+/// The state of one queue, for the metrics.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueueStatus {
+    pub waiting: usize,
+    pub running: usize,
+    pub longest_wait: Duration,
+}
 
 /// A unit of blocking work, such as one batch of an account's requests.
 pub trait Job: Send + Sync {
@@ -41,13 +89,16 @@ pub struct Pool {
 struct Shared {
     priority: Priority,
     name: &'static str,
-    threads_max: usize,
     queue: Mutex<Queue>,
 }
 
 #[derive(Default)]
 struct Queue {
-    jobs: VecDeque<Arc<dyn Job>>,
+    threads_max: usize,
+    /// The number of stuck threads that are replaced.
+    stuck: usize,
+    /// By urgency.
+    lanes: [Lane; Urgency::ALL.len()],
     /// Delayed jobs. There are few, so they are not sorted.
     later: Vec<(Instant, Arc<dyn Job>)>,
     threads: Vec<JoinHandle<()>>,
@@ -56,6 +107,15 @@ struct Queue {
     /// The idle threads that have not been woken yet. The last one worked most recently.
     parked: Vec<Thread>,
     closed: bool,
+}
+
+/// The jobs of one urgency.
+#[derive(Default)]
+struct Lane {
+    /// Each with the time at which it was queued.
+    jobs: VecDeque<(Instant, Arc<dyn Job>)>,
+    running: usize,
+    last_start: Option<Instant>,
 }
 
 impl Pool {
@@ -67,17 +127,38 @@ impl Pool {
 
     /// Threads that a job starts inherit the priority, so a job must not queue work in a pool of higher priority.
     pub fn with_priority(name: &'static str, threads_max: usize, priority: Priority) -> io::Result<Self> {
-        let shared = Shared { name, priority, threads_max, queue: Mutex::default() };
-        let shared = Arc::new(shared);
+        let queue = Mutex::new(Queue { threads_max, ..Queue::default() });
+        let shared = Arc::new(Shared { name, priority, queue });
         shared.start_thread(&mut shared.queue.lock())?;
         Ok(Self { shared })
     }
 
     /// Queues a job. Does nothing after [`stop`](Self::stop).
-    pub fn queue(&self, job: Arc<dyn Job>) {
+    pub fn queue(&self, urgency: Urgency, job: Arc<dyn Job>) {
         let mut queue = self.shared.queue.lock();
         if !queue.closed {
-            queue.jobs.push_back(job);
+            queue.lane(urgency).jobs.push_back((time::now(), job));
+            self.shared.wake(queue);
+        }
+    }
+
+    /// Moves a job that is still waiting to a more urgent lane.
+    pub fn promote(&self, job: &Arc<dyn Job>, from: Urgency, to: Urgency) {
+        let mut queue = self.shared.queue.lock();
+        let jobs = &mut queue.lane(from).jobs;
+        let position = jobs.iter().position(|(_, queued)| Arc::ptr_eq(queued, job));
+
+        if let Some((_, job)) = position.and_then(|position| jobs.remove(position)) {
+            queue.lane(to).jobs.push_back((time::now(), job));
+            self.shared.wake(queue);
+        }
+    }
+
+    /// Lets the pool start other threads in place of `count` that may be stuck.
+    pub fn replace_stuck(&self, count: usize) {
+        let mut queue = self.shared.queue.lock();
+        queue.stuck = count.min(queue.threads_max * REPLACEMENTS_PER_THREAD);
+        if queue.runnable() > 0 {
             self.shared.wake(queue);
         }
     }
@@ -90,20 +171,37 @@ impl Pool {
         self.shared.wake(queue);
     }
 
-    /// Runs a closure on the pool. The receiver fails if the closure panics or the pool has stopped.
+    /// Runs a closure on the pool. The receiver fails if the closure panics or the pool has stopped. A closure
+    /// whose receiver is dropped before its turn does not run.
     pub fn once<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
         let (sender, answer) = oneshot::channel();
         let work = move || {
-            // The caller may have stopped waiting.
-            let _ = sender.send(work());
+            if !sender.is_closed() {
+                // The caller may have stopped waiting since.
+                let _ = sender.send(work());
+            }
         };
-        self.queue(Arc::new(Once(Mutex::new(Some(Box::new(work))))));
+        self.queue(Urgency::Client, Arc::new(Once(Mutex::new(Some(Box::new(work))))));
         answer
     }
 
-    /// The number of jobs waiting for a thread.
-    pub fn waiting(&self) -> usize {
-        self.shared.queue.lock().jobs.len()
+    pub fn name(&self) -> &'static str {
+        self.shared.name
+    }
+
+    pub fn status(&self, urgency: Urgency) -> QueueStatus {
+        let mut queue = self.shared.queue.lock();
+        let lane = queue.lane(urgency);
+        let longest_wait = lane.jobs.front().map(|(queued, _)| queued.elapsed()).unwrap_or_default();
+        QueueStatus { waiting: lane.jobs.len(), running: lane.running, longest_wait }
+    }
+
+    /// How long clients' jobs have been waiting without any of them getting a thread.
+    pub fn blocked_for(&self) -> Duration {
+        let mut queue = self.shared.queue.lock();
+        let lane = queue.lane(Urgency::Client);
+        let Some((queued, _)) = lane.jobs.front() else { return Duration::ZERO };
+        lane.last_start.map_or(*queued, |started| started.max(*queued)).elapsed()
     }
 
     /// Lets the workers finish what is queued, and waits for them.
@@ -132,9 +230,9 @@ impl Shared {
     /// Wakes a thread. Starts another if the idle ones cannot cover the queued jobs and the timer for delayed
     /// jobs. The lock is released first, so that the thread does not have to wait for it.
     fn wake(self: &Arc<Self>, mut queue: MutexGuard<'_, Queue>) {
-        let wanted = queue.jobs.len() + usize::from(!queue.later.is_empty());
+        let wanted = queue.runnable() + usize::from(!queue.later.is_empty());
         if wanted > queue.idle
-            && queue.threads.len() < self.threads_max
+            && queue.threads.len() < queue.threads_max + queue.stuck
             && !queue.closed
             && let Err(error) = self.start_thread(&mut queue)
         {
@@ -168,6 +266,30 @@ impl Job for Once {
 }
 
 impl Queue {
+    fn lane(&mut self, urgency: Urgency) -> &mut Lane {
+        &mut self.lanes[urgency as usize]
+    }
+
+    /// The number of waiting jobs of this urgency that their share of the threads allows to start.
+    fn runnable_of(&self, urgency: Urgency) -> usize {
+        let lane = &self.lanes[urgency as usize];
+        let share = urgency.share_of(self.threads_max) + self.stuck;
+        lane.jobs.len().min(share.saturating_sub(lane.running))
+    }
+
+    fn runnable(&self) -> usize {
+        Urgency::ALL.into_iter().map(|urgency| self.runnable_of(urgency)).sum()
+    }
+
+    fn start_next(&mut self, now: Instant) -> Option<(Urgency, Arc<dyn Job>)> {
+        let urgency = Urgency::ALL.into_iter().find(|urgency| self.runnable_of(*urgency) > 0)?;
+        let lane = self.lane(urgency);
+        let (_, job) = lane.jobs.pop_front()?;
+        lane.running += 1;
+        lane.last_start = Some(now);
+        Some((urgency, job))
+    }
+
     fn close(&mut self) {
         self.closed = true;
         for thread in &self.parked {
@@ -181,7 +303,7 @@ impl Queue {
         self.later = later;
         let mut due: Vec<(Instant, Arc<dyn Job>)> = due;
         due.sort_by_key(|(at, _)| *at);
-        self.jobs.extend(due.into_iter().map(|(_, job)| job));
+        self.lane(Urgency::Client).jobs.extend(due);
         self.later.iter().map(|(at, _)| at.saturating_duration_since(now)).min()
     }
 }
@@ -193,12 +315,13 @@ fn work(shared: &Arc<Shared>) {
     }
 
     let this = thread::current();
+    let mut queue = shared.queue.lock();
     loop {
-        let mut queue = shared.queue.lock();
-        let job = loop {
-            let wait = queue.take_due(time::now());
-            if let Some(job) = queue.jobs.pop_front() {
-                break job;
+        let (urgency, job) = loop {
+            let now = time::now();
+            let wait = queue.take_due(now);
+            if let Some(next) = queue.start_next(now) {
+                break next;
             }
             if queue.closed {
                 return;
@@ -215,12 +338,15 @@ fn work(shared: &Arc<Shared>) {
             queue.idle -= 1;
         };
 
-        if queue.jobs.is_empty() && queue.later.is_empty() {
+        if queue.runnable() == 0 && queue.later.is_empty() {
             drop(queue);
         } else {
             shared.wake(queue);
         }
         job.run();
+
+        queue = shared.queue.lock();
+        queue.lane(urgency).running -= 1;
     }
 }
 
@@ -261,7 +387,7 @@ mod tests {
         pool.queue_after(Duration::from_millis(60), job("second"));
         pool.queue_after(Duration::from_millis(30), job("first"));
         pool.queue_after(Duration::from_secs(3600), job("never"));
-        pool.queue(job("at once"));
+        pool.queue(Urgency::Client, job("at once"));
         let next = || ran.recv_timeout(Duration::from_secs(20)).unwrap();
         assert_eq!([next(), next(), next()], ["at once", "first", "second"]);
         pool.stop();
@@ -280,6 +406,84 @@ mod tests {
         assert!(met.into_iter().all(|met| met.blocking_recv().is_ok()), "three at a time");
         assert_eq!(pool.shared.queue.lock().threads.len(), 3);
         pool.stop();
+    }
+
+    /// Keeps its thread until the sender is dropped.
+    struct HeldJob(Mutex<mpsc::Receiver<()>>);
+
+    impl Job for HeldJob {
+        fn run(self: Arc<Self>) {
+            let _ = self.0.lock().recv();
+        }
+    }
+
+    fn hold(pool: &Pool, urgency: Urgency) -> mpsc::Sender<()> {
+        let (release, released) = mpsc::channel();
+        pool.queue(urgency, Arc::new(HeldJob(Mutex::new(released))));
+        release
+    }
+
+    fn wait_until_running(pool: &Pool, urgency: Urgency, count: usize) {
+        while pool.status(urgency).running != count {
+            thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn background_jobs_leave_most_threads_to_clients() {
+        let pool = Pool::start("test", 16).unwrap();
+        let _background: Vec<_> =
+            (0..20).flat_map(|_| [hold(&pool, Urgency::Bulk), hold(&pool, Urgency::Upkeep)]).collect();
+        wait_until_running(&pool, Urgency::Bulk, 2);
+        wait_until_running(&pool, Urgency::Upkeep, 2);
+
+        let _clients: Vec<_> = (0..12).map(|_| hold(&pool, Urgency::Client)).collect();
+        wait_until_running(&pool, Urgency::Client, 12);
+        assert_eq!(pool.status(Urgency::Bulk).waiting, 18);
+    }
+
+    #[test]
+    fn urgent_and_promoted_jobs_start_first() {
+        let pool = Pool::start("test", 1).unwrap();
+        let held = hold(&pool, Urgency::Client);
+        let (sender, ran) = mpsc::channel();
+        let job = |name| -> Arc<dyn Job> { Arc::new(NamedJob(name, sender.clone())) };
+
+        let promoted = job("promoted");
+        pool.queue(Urgency::Upkeep, job("upkeep"));
+        pool.queue(Urgency::Upkeep, Arc::clone(&promoted));
+        pool.queue(Urgency::Bulk, job("bulk"));
+        pool.queue(Urgency::Client, job("client"));
+        pool.promote(&promoted, Urgency::Upkeep, Urgency::Client);
+
+        drop(held);
+        pool.stop();
+        assert_eq!(ran.try_iter().collect::<Vec<_>>(), ["client", "promoted", "bulk", "upkeep"]);
+    }
+
+    #[test]
+    fn a_stuck_thread_is_replaced() {
+        let pool = Pool::start("test", 1).unwrap();
+        let _stuck = hold(&pool, Urgency::Client);
+        wait_until_running(&pool, Urgency::Client, 1);
+        let waiting = pool.once(|| 7);
+        assert_eq!(pool.status(Urgency::Client).waiting, 1);
+
+        pool.replace_stuck(1);
+        assert_eq!(waiting.blocking_recv(), Ok(7));
+        assert_eq!(pool.blocked_for(), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_closure_whose_caller_has_left_does_not_run() {
+        let pool = Pool::start("test", 1).unwrap();
+        let held = hold(&pool, Urgency::Client);
+        let (sender, ran) = mpsc::channel();
+        drop(pool.once(move || sender.send(())));
+
+        drop(held);
+        pool.stop();
+        assert!(ran.try_recv().is_err());
     }
 
     #[test]

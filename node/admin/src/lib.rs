@@ -7,5 +7,5 @@ pub mod roster;
 
 #[cfg(feature = "seeded-bugs")]
 use roost_accounts::seeded_bugs;
-use roost_accounts::{accounts, cluster, sandbox, telemetry, time, volume};
+use roost_accounts::{accounts, cluster, pool, sandbox, telemetry, time, volume};
 use roost_serving::{frontend, services};

@@ -7,14 +7,16 @@ use async_trait::async_trait;
 use auth::{Authenticator, UserName, UserRecord};
 use catalog::{AccountRecord, Catalog, Entry, Generation};
 use futures::future::try_join_all;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use locking::LeaseState;
 use locking::server::Voter;
 use model::ownership::OwnerNode;
+use model::user::account_id;
 use model::{AccountId, Epoch};
 use replication::host::{ClosedVersion, Host, HostError, Replica, SiteCatalog, SiteOwnership};
 use replication::standby::Standby;
 use rpc::replication::Receipt;
-use store::volume_io::VolumeIo;
+use store::volume_io::{NotRun, VolumeIo};
 use tokio::sync::watch;
 
 use crate::accounts::error::AccountError;
@@ -23,10 +25,12 @@ use crate::admin::health::CheckSite;
 use crate::admin::{AdminContext, SiteOperation as _};
 use crate::cluster::router::AccountRoute;
 use crate::context::NodeContext;
+use crate::pool::Urgency;
 use crate::time;
+use crate::volume::io_pool::IoKind;
 
 /// A survey is spread over several threads, because each waits for the file server most of the time.
-const VERSIONS_PER_THREAD: usize = 64;
+const VERSIONS_AT_ONCE: usize = 16;
 
 #[async_trait]
 impl Host for NodeContext {
@@ -54,12 +58,13 @@ impl Host for NodeContext {
 
         let home = self.services.homes.home(user)?;
         let fs = self.services.fs_of(user);
-        let exists = self.services.threads.run_command(move || fs.exists(&home)).await;
+        let load = self.services.directory.loads.of(account_id(&user.account), user.user.as_str(), &home);
+        let exists = self.services.threads.run_for(&load, IoKind::Site, move || fs.exists(&home)).await;
         exists?.map_err(HostError::from)
     }
 
     async fn open(&self, user: &UserRecord, of: Generation) -> Result<Option<Arc<dyn Replica>>, HostError> {
-        match self.services.open_generation(user, of).await {
+        match Urgency::Bulk.scope(self.services.open_generation(user, of)).await {
             Err(AccountError::Deleted) if !self.services.has_generation(user, of) => Ok(None),
             opened => Ok(Some(opened?)),
         }
@@ -69,18 +74,17 @@ impl Host for NodeContext {
         // This node's copy of the witnesses then has all that the other nodes have acknowledged.
         try_join_all(self.locking.voters().into_iter().map(Voter::read_barrier)).await?;
 
-        let read_part = |part: &[Entry]| {
+        let read = |entry: Entry| async move {
             let directory = Arc::clone(&self.services.directory);
-            let locking = self.locking.clone();
-            let part = part.to_vec();
-            self.services.threads.run_for_site(move || {
-                let version = |entry: &Entry| {
-                    directory.closed_version(entry, &witness::known(&locking, entry.record.id())?)
-                };
-                part.iter().map(version).collect::<Vec<_>>()
-            })
+            let load = directory.load_of(&entry);
+            let witness = witness::known(&self.locking, entry.record.id());
+            let version = move || directory.closed_version(&entry, &witness?);
+            match self.services.threads.run_for(&load, IoKind::Site, version).await {
+                Err(NotRun::Stuck) => Ok(None),
+                version => version,
+            }
         };
-        Ok(try_join_all(entries.chunks(VERSIONS_PER_THREAD).map(read_part)).await?.concat())
+        Ok(stream::iter(entries.to_vec()).map(read).buffered(VERSIONS_AT_ONCE).try_collect().await?)
     }
 
     async fn has_sent_all(self: Arc<Self>, site: &str) -> bool {

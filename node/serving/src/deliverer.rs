@@ -28,6 +28,7 @@ use tokio::sync::oneshot;
 use crate::budgets::shares::Shares;
 use crate::cluster::router::{NOT_OWNER_MAX, OWNER_WAIT, Router, unknown_node};
 use crate::delivery::{DeliveryError, DeliveryReport, Filter};
+use crate::pool::Urgency;
 use crate::services::Services;
 use crate::telemetry::metrics::{ByResult, Metrics};
 use crate::time;
@@ -35,6 +36,13 @@ use crate::volume::io_pool::IoPool;
 
 /// Time limit for the owner to store a message and reply. MTAs wait ten minutes (RFC 5321 §4.5.3.2.6).
 const TRANSFER_WAIT: Duration = Duration::from_secs(300);
+/// A message with more recipients than this gives way to clients.
+const LIST_RECIPIENTS_MIN: usize = 16;
+
+/// The urgency of a message to this many recipients.
+pub(crate) fn urgency_of(recipients: usize) -> Urgency {
+    if recipients > LIST_RECIPIENTS_MIN { Urgency::Bulk } else { Urgency::Client }
+}
 
 /// The LMTP result for one recipient.
 pub type RecipientResult = Result<(), LmtpReply>;

@@ -287,10 +287,9 @@ fn disk(config: &Config) -> Result<DiskFs> {
     Ok(grouped.transpose()?.flatten().unwrap_or_default())
 }
 
-/// The thread limit for owners. They mostly wait for I/O, and concurrent waiters can share a sync.
+/// The thread limit for owners, and that for the reads of sessions.
 fn workers(config: &Config) -> usize {
-    let least = if wants_group_commit(config) { 64 } else { 0 };
-    (std::thread::available_parallelism().map_or(2, usize::from) * 8).max(least)
+    FileLimit::current().threads(config.limits.account_threads)
 }
 
 fn start_spool(config: &Config, fs: &Arc<dyn Fs>, storage: &SiteStorage, run: u64) -> Result<Spool> {
@@ -332,7 +331,7 @@ fn assemble(
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let storage = storage_options::site_storage(&config, &keys)?;
     let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
-    let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
+    let threads = Arc::new(IoPool::start(Arc::clone(&watch), workers(&config))?);
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
     let events = search_options::events(&config, &keys, &metrics, &storage, hooks.clone())
         .map_err(Misconfigured::of)?;

@@ -45,13 +45,13 @@ impl Node {
             tokio::task::spawn_blocking(move || self.pool.stop()).await?;
         } else {
             tracing::warn!(
-                "the mail volume does not answer: unfinished work is left to the accounts' next owners"
+                "the mail volume or a home does not answer: unfinished work is left to the accounts' next owners"
             );
         }
         Ok(())
     }
 
-    /// Hands over or closes all accounts. Returns false if the mail volume does not answer.
+    /// Hands over or closes all accounts. Returns false if the mail volume or a home does not answer.
     async fn close_accounts(&self) -> bool {
         let mut closing = pin!(async {
             self.hand_over_accounts().await;

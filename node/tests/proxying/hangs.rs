@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use locking::{BucketOwner, NodeId};
-use roost::volume::io_pool::{COMMAND_THREADS, SESSION_THREADS};
+use roost::budgets::load::ACCOUNT_THREADS;
+use roost::volume::io_pool::COMMAND_THREADS;
 
 use crate::faulty_volume::FaultyVolume;
 use crate::site::{send, site_on_mounts};
@@ -51,8 +52,8 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     let (mut reader, mut changer) = (selected(&node, ADA), selected(&node, ADA));
     let mut popper = node.pop3(EVE);
     popper.read_reply("+OK ");
-    // More sessions than there are I/O threads for sessions.
-    let mut crowd: Vec<Client> = (0..SESSION_THREADS + 6).map(|_| selected(&node, ADA)).collect();
+    // More sessions than the account has I/O threads.
+    let mut crowd: Vec<Client> = (0..ACCOUNT_THREADS + 30).map(|_| selected(&node, ADA)).collect();
     let mut half = node.imap(ADA);
     half.send(b"h APPEND INBOX {900000}\r\n");
     half.read_reply("+ ");
@@ -70,7 +71,7 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     }
     // Disconnecting in the middle of an APPEND leaves a file that the node has to close.
     drop(half);
-    assert!(volume.waiting() <= SESSION_THREADS + COMMAND_THREADS + 20, "{} threads wait", volume.waiting());
+    assert!(volume.waiting() <= ACCOUNT_THREADS + COMMAND_THREADS + 20, "{} threads wait", volume.waiting());
     at_once(|| {
         assert!(node.running().ready().is_err_and(|why| why.to_string().contains("has not answered")));
         reader.command("e1 NOOP", "e1 OK ");

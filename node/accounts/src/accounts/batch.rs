@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::{Account, BATCH_MAX, ReplySender, accept_loss, now};
 use crate::accounts::error::AccountError;
 use crate::accounts::registry::backup_only::is_capture;
-use crate::pool::Job;
+use crate::pool::{Job, Urgency};
 use crate::time;
 
 /// How often a resting account is checked for having lost its epoch.
@@ -45,6 +45,7 @@ impl AccountBatch {
 
 impl Job for Account {
     fn run(self: Arc<Self>) {
+        let running = self.load.enter();
         let batch = self.take_batch();
         // Take the owner out while it works. A panic then drops it, and the account is reopened from disk.
         let owner = self.owner.lock().take();
@@ -53,6 +54,8 @@ impl Job for Account {
             Ok(owner) => *self.owner.lock() = self.within_budget(owner),
             Err(why) => self.reset_after_panic(&*why),
         }
+
+        drop(running);
         self.reschedule();
     }
 }
@@ -60,7 +63,16 @@ impl Job for Account {
 impl Account {
     fn take_batch(&self) -> AccountBatch {
         let mut queue = self.queue.lock();
+        // A scan or an opening serves only its caller.
+        queue.waiting.retain(|(request, sender)| request.scan().is_none() || !sender.is_closed());
+        queue.opening.retain(|sender| !sender.is_closed());
+
         let count = queue.waiting.len().min(BATCH_MAX);
+        queue.queued_as = None;
+        if count == queue.waiting.len() {
+            queue.urgency = Urgency::Upkeep;
+        }
+
         AccountBatch {
             waiting: queue.waiting.drain(..count).collect(),
             opening: std::mem::take(&mut queue.opening),
@@ -182,7 +194,7 @@ impl Account {
     /// Drops the owner if its epoch has ended. The next owner does the pending write-back.
     pub(super) fn drop_if_fenced(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         if owner.is_some() && self.epoch_is_over() {
-            tracing::warn!(user = %self.user, "the session with the coordination service was lost: opening again");
+            self.fenced.count();
             self.mark_closed();
             return None;
         }
@@ -274,10 +286,13 @@ impl Account {
             || (self.epoch.load(Ordering::Relaxed) != 0 && !self.epoch_is_over())
     }
 
-    /// Whether this node has lost the epoch under which the owner was opened.
+    /// Whether this node has lost the epoch under which the owner was opened. On a private volume nobody can have taken
+    /// over, so an owner outlasts a late lease (L-CM4).
     pub(super) fn epoch_is_over(&self) -> bool {
         let epoch = self.epoch.load(Ordering::Relaxed);
-        epoch != 0 && !self.shared.epochs.holds(self.id, Epoch::from_u64(epoch))
+        self.shared.volume == Volume::Shared
+            && epoch != 0
+            && !self.shared.epochs.holds(self.id, Epoch::from_u64(epoch))
     }
 
     /// Completes the write-back and drops the in-memory state.
@@ -299,7 +314,8 @@ impl Account {
         let more = !queue.held && due;
         queue.scheduled = more;
         if more && let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade()) {
-            pool.queue(this);
+            queue.queued_as = Some(queue.urgency);
+            pool.queue(queue.urgency, this);
         }
     }
 }

@@ -9,7 +9,7 @@
 //! - An account that is paused for a handover starts no work. It either resumes, or moves and refuses its
 //!   queued requests as no longer owned.
 //! - While the volume is suspended, new requests are refused. Requests in progress complete when the volume
-//!   responds.
+//!   responds. An account whose own home hangs is treated likewise ([`isolation`]).
 
 pub mod accept_loss;
 pub mod admission;
@@ -17,6 +17,7 @@ mod batch;
 pub mod error;
 mod handle;
 pub mod homes;
+pub mod isolation;
 pub mod maildrop;
 pub mod observers;
 pub mod open_retry;
@@ -52,7 +53,6 @@ use replication::replicator::Replicator;
 use replication::standby::Standby;
 use store::dovecot::StoreKind;
 use store::format;
-use store::volume_io::NotRun;
 use thread_safe::ThreadSafe;
 use tokio::sync::{oneshot, watch};
 
@@ -65,7 +65,8 @@ use crate::accounts::registry::takeovers::{TakeOver, TakeOvers};
 use crate::accounts::registry::usage::AccountActivity;
 use crate::accounts::sieve_lock::SieveLocks;
 use crate::budgets::descriptors::AccountSlots;
-use crate::pool::{Job, Pool};
+use crate::budgets::load::AccountLoad;
+use crate::pool::{Job, Pool, Urgency};
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::io_pool::IoPool;
@@ -79,6 +80,8 @@ use registry::timers::AccountTimers;
 
 /// Maximum requests per commit. They share one sync.
 const BATCH_MAX: usize = 256;
+/// An account with this many requests in its queue refuses further ones.
+const WAITING_MAX: usize = 4096;
 
 type ReplySender = oneshot::Sender<Result<AccountResponse, Refused>>;
 
@@ -162,8 +165,10 @@ pub struct Account {
     slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
     shared: Arc<RegistryContext>,
     pool: Weak<Pool>,
+    fenced: Arc<registry::fenced::FencedOwners>,
     this: Weak<Account>,
     queue: Mutex<Queue>,
+    pub load: Arc<AccountLoad>,
     owner: Mutex<Option<Box<Owner>>>,
     /// Epoch of the owner, 0 without one.
     epoch: AtomicU64,
@@ -228,11 +233,22 @@ struct Queue {
     held: bool,
     /// True while the account is in the pool's queue or running.
     scheduled: bool,
+    /// The urgency with which the account is in the pool's queue.
+    queued_as: Option<Urgency>,
+    /// The highest urgency of the work above.
+    urgency: Urgency,
     closed: bool,
     /// True if the account was closed because it moved or was retired.
     left: bool,
     /// True if the account was closed for a deletion or a rename.
     is_retiring: bool,
+}
+
+impl Queue {
+    /// The number of callers that wait for the owner.
+    fn requests(&self) -> usize {
+        self.waiting.len() + self.opening.len()
+    }
 }
 
 impl Account {
@@ -241,6 +257,7 @@ impl Account {
         let generation = registry.shared.directory.catalog.read().entry(key).applied;
         let id = replication::host::GenerationId { account: model::user::account_id(key), generation };
         let rollback_check = rollback_check::RollbackCheck::new(&registry.shared, id, user, &location);
+        let load = registry.shared.directory.loads.of(id.account, user, &location.home);
         Arc::new_cyclic(|this| Self {
             id: id.account,
             key: key.clone(),
@@ -253,8 +270,10 @@ impl Account {
             slot: Mutex::default(),
             shared: Arc::clone(&registry.shared),
             pool: Arc::downgrade(&registry.pool),
+            fenced: Arc::clone(&registry.fenced),
             this: this.clone(),
             queue: Mutex::default(),
+            load,
             owner: Mutex::default(),
             epoch: AtomicU64::new(0),
             users_version: AtomicU64::new(0),
@@ -346,14 +365,19 @@ impl Account {
     /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that
     /// the owner is not blocked.
     pub async fn verify(&self) -> Result<BodyVerifier, AccountError> {
-        if self.shared.monitor.is_suspended() {
-            return Err(NotRun::Suspended.into());
+        if let Some(obstacle) = self.obstacle() {
+            return Err(obstacle.into());
         }
         let (sender, verified) = oneshot::channel();
         if !self.schedule(|queue| queue.verifying.push(sender)) {
             return Err(AccountError::Stopping);
         }
-        verified.await.map_err(|_| AccountError::OpenFailed)
+
+        tokio::select! {
+            biased;
+            verified = verified => verified.map_err(|_| AccountError::OpenFailed),
+            () = self.load.wait_stuck() => Err(store::volume_io::NotRun::Stuck.into()),
+        }
     }
 
     /// Opens the account if needed and returns its snapshot. The error is for the operator and says what to
@@ -365,21 +389,21 @@ impl Account {
                 && !self.is_backup_only()
                 && self.is_at_home().await
                 && self.residence.is_awake()
+                && !self.load.is_stuck()
                 && let Some(snapshot) = self.servable_snapshot()
             {
                 return Ok(snapshot);
             }
 
-            let watch = &self.shared.monitor;
-            if watch.is_suspended() {
-                return Err(NotRun::Suspended.into());
+            if let Some(obstacle) = self.obstacle() {
+                return Err(obstacle.into());
             }
             let (sender, opened) = oneshot::channel();
             self.schedule(|queue| queue.opening.push(sender));
             tokio::select! {
                 biased;
                 opened = opened => opened.unwrap_or(Err(AccountError::Closed)),
-                () = watch.wait_suspended() => Err(NotRun::Suspended.into()),
+                obstacle = self.wait_for_obstacle() => Err(obstacle.into()),
             }
         })
     }
@@ -390,23 +414,39 @@ impl Account {
         (self.may_serve() && !self.has_stale_users()).then_some(snapshot)
     }
 
-    /// Applies `change` to the queue and schedules the account on the pool. Returns false if it is
-    /// permanently closed.
+    /// Applies `change` to the queue and schedules the account on the pool, with the caller's urgency. Returns false
+    /// if it is permanently closed.
     fn schedule(&self, change: impl FnOnce(&mut Queue)) -> bool {
+        self.schedule_as(Urgency::current(), change)
+    }
+
+    fn schedule_upkeep(&self) {
+        self.schedule_as(Urgency::Upkeep, |queue| queue.tick = true);
+    }
+
+    fn schedule_as(&self, urgency: Urgency, change: impl FnOnce(&mut Queue)) -> bool {
         let mut queue = self.queue.lock();
         if queue.closed {
             return false;
         }
 
         change(&mut queue);
-        if !queue.scheduled
-            && !queue.held
-            && let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade())
-        {
+        let urgency = urgency.min(queue.urgency);
+        queue.urgency = urgency;
+        let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade()) else { return true };
+
+        if !queue.scheduled && !queue.held {
             queue.scheduled = true;
-            // The worker's first step takes this lock.
-            drop(queue);
-            pool.queue(this);
+            queue.queued_as = Some(urgency);
+            // The worker's first step takes this lock. A less urgent job keeps it, so that a promotion finds the job.
+            if urgency == Urgency::Client {
+                drop(queue);
+            }
+            pool.queue(urgency, this);
+        } else if let Some(before) = queue.queued_as.filter(|before| urgency < *before) {
+            queue.queued_as = Some(urgency);
+            let job: Arc<dyn Job> = this;
+            pool.promote(&job, before, urgency);
         }
         true
     }
@@ -596,7 +636,7 @@ struct Reopen(Weak<Account>);
 impl Job for Reopen {
     fn run(self: Arc<Self>) {
         if let Some(account) = self.0.upgrade() {
-            account.schedule(|queue| queue.reopen = true);
+            account.schedule_as(Urgency::Upkeep, |queue| queue.reopen = true);
         }
     }
 }

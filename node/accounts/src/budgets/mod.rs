@@ -1,4 +1,5 @@
 //! How the node's resources are divided among its users and its own work.
 
 pub mod descriptors;
+pub mod load;
 pub mod shares;

@@ -60,6 +60,11 @@ pub struct ByRow {
     pub row: u32,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByQueue {
+    pub queue: &'static str,
+}
+
 /// All metrics of one node. They are not global, because a test process can run several nodes.
 pub struct Metrics {
     registry: Registry,
@@ -88,6 +93,10 @@ pub struct Metrics {
     pub balancer_pending: Gauge,
     pub takeovers: Counter,
     pub budget_waits: Counter,
+    pub queue_waiting: Family<ByQueue, Gauge>,
+    pub queue_running: Family<ByQueue, Gauge>,
+    pub queue_wait_seconds: Family<ByQueue, Gauge<f64, AtomicU64>>,
+    pub threads_stuck: Gauge,
     pub volume_available: Family<[(&'static str, String); 1], Gauge>,
     pub volume_size: Family<[(&'static str, String); 1], Gauge>,
     pub health: Family<[(&'static str, &'static str); 1], Gauge>,
@@ -153,6 +162,10 @@ impl Default for Metrics {
             balancer_pending: Gauge::default(),
             takeovers: Counter::default(),
             budget_waits: Counter::default(),
+            queue_waiting: Family::default(),
+            queue_running: Family::default(),
+            queue_wait_seconds: Family::default(),
+            threads_stuck: Gauge::default(),
             volume_available: Family::default(),
             volume_size: Family::default(),
             health: Family::default(),
@@ -336,9 +349,23 @@ impl Metrics {
         let help = "Witnesses refused; prefer roost_witness_stale_records_total";
         registry.register("witness_stale_epochs", help, self.stale_epochs.clone());
 
+        self.register_queues(registry);
         self.register_peers(registry);
         self.register_balancer(registry);
         self.site.register(registry);
+    }
+
+    fn register_queues(&self, registry: &mut impl MetricSink) {
+        registry.register(
+            "queue_waiting",
+            "Jobs that wait for a thread, by queue",
+            self.queue_waiting.clone(),
+        );
+        registry.register("queue_running", "Jobs that have a thread, by queue", self.queue_running.clone());
+        let help = "How long the oldest waiting job has waited, by queue";
+        registry.register("queue_wait_seconds", help, self.queue_wait_seconds.clone());
+        let help = "Threads whose call to an account's home has not returned for 10 seconds";
+        registry.register("threads_stuck", help, self.threads_stuck.clone());
     }
 
     fn register_peers(&self, registry: &mut impl MetricSink) {

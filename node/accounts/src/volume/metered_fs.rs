@@ -1,4 +1,4 @@
-//! A filesystem wrapper that counts operations and measures sync latency.
+//! A filesystem wrapper that counts operations, measures sync latency, and charges each call to the thread's account.
 //!
 //! Invariants:
 //! - Async worker threads never close a file on the mail volume, because on NFS `close` waits for the server.
@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use nfs_compat::{DirEntry, File, Fs, Metadata, Result, Space};
 use tokio::runtime::Handle;
 
+use crate::budgets::load::FileCall;
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 
@@ -48,66 +49,70 @@ impl MeteredFs {
         Box::new(MeteredFile { file: Some(file), volume: self.volume, metrics, closer })
     }
 
-    fn count(&self, operation: &'static str) {
+    fn count(&self, operation: &'static str) -> Option<FileCall> {
         self.metrics.fs(self.volume, operation, None);
+        FileCall::begin(operation)
     }
 }
 
 impl Fs for MeteredFs {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.count("open");
+        let _call = self.count("open");
         self.fs.open(path).map(|file| self.file(file))
     }
 
     fn open_write(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.count("open");
+        let _call = self.count("open");
         self.fs.open_write(path).map(|file| self.file(file))
     }
 
     fn create(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.count("create");
+        let _call = self.count("create");
         self.fs.create(path).map(|file| self.file(file))
     }
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
-        self.count("link");
+        let _call = self.count("link");
         self.fs.link(from, to)
     }
 
     fn symlink(&self, target: &Path, link: &Path) -> Result<()> {
+        let _call = FileCall::begin("symlink");
         self.fs.symlink(target, link)
     }
 
     fn read_link(&self, link: &Path) -> Result<PathBuf> {
+        let _call = FileCall::begin("readlink");
         self.fs.read_link(link)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        self.count("rename");
+        let _call = self.count("rename");
         self.fs.rename(from, to)
     }
 
     fn unlink(&self, path: &Path) -> Result<()> {
-        self.count("unlink");
+        let _call = self.count("unlink");
         self.fs.unlink(path)
     }
 
     fn create_dir(&self, path: &Path) -> Result<()> {
-        self.count("mkdir");
+        let _call = self.count("mkdir");
         self.fs.create_dir(path)
     }
 
     fn remove_dir(&self, path: &Path) -> Result<()> {
-        self.count("rmdir");
+        let _call = self.count("rmdir");
         self.fs.remove_dir(path)
     }
 
     fn read_dir(&self, path: &Path) -> Result<Vec<DirEntry>> {
-        self.count("readdir");
+        let _call = self.count("readdir");
         self.fs.read_dir(path)
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
+        let _call = FileCall::begin("sync_dir");
         let start = time::now();
         let synced = self.fs.sync_dir(path);
         self.metrics.fs(self.volume, "sync_dir", Some(start.elapsed()));
@@ -116,10 +121,12 @@ impl Fs for MeteredFs {
 
     /// Not counted here, because the file counts its own sync.
     fn sync_new(&self, file: &dyn File) -> Result<()> {
+        let _call = FileCall::begin("sync");
         self.fs.sync_new(file)
     }
 
     fn sync_linked(&self, file: &dyn File, name: &Path) -> Result<()> {
+        let _call = FileCall::begin("sync_linked");
         let start = time::now();
         let synced = self.fs.sync_linked(file, name);
         self.metrics.fs(self.volume, "sync_linked", Some(start.elapsed()));
@@ -127,27 +134,27 @@ impl Fs for MeteredFs {
     }
 
     fn metadata(&self, path: &Path) -> Result<Metadata> {
-        self.count("stat");
+        let _call = self.count("stat");
         self.fs.metadata(path)
     }
 
     fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
-        self.count("stat");
+        let _call = self.count("stat");
         self.fs.fresh_dir_metadata(path)
     }
 
     fn space(&self, path: &Path) -> Result<Space> {
-        self.count("statfs");
+        let _call = self.count("statfs");
         self.fs.space(path)
     }
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<()> {
-        self.count("utimes");
+        let _call = self.count("utimes");
         self.fs.set_modified(path, to)
     }
 
     fn revalidate(&self, path: &Path) -> Result<()> {
-        self.count("revalidate");
+        let _call = self.count("revalidate");
         self.fs.revalidate(path)
     }
 }
@@ -164,28 +171,35 @@ impl MeteredFile {
     fn file(&self) -> &dyn File {
         self.file.as_deref().unwrap_or_else(|| unreachable!("the file is taken only in drop"))
     }
+
+    fn count(&self, operation: &'static str) -> Option<FileCall> {
+        self.metrics.fs(self.volume, operation, None);
+        FileCall::begin(operation)
+    }
 }
 
 impl Drop for MeteredFile {
     fn drop(&mut self) {
-        // Owner and reader threads are outside the runtime and close their files directly.
-        if Handle::try_current().is_ok()
-            && let Some(file) = self.file.take()
-        {
+        let Some(file) = self.file.take() else { return };
+        if Handle::try_current().is_ok() {
             // The closer thread is gone only if the process is exiting.
             let _ = self.closer.send(file);
+        } else {
+            // Owner and reader threads are outside the runtime and close their files directly.
+            let _call = FileCall::begin("close");
+            drop(file);
         }
     }
 }
 
 impl File for MeteredFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
-        self.metrics.fs(self.volume, "read", None);
+        let _call = self.count("read");
         self.file().read_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
-        self.metrics.fs(self.volume, "write", None);
+        let _call = self.count("write");
         self.file().write_at(bytes, offset)
     }
 
@@ -198,6 +212,7 @@ impl File for MeteredFile {
     }
 
     fn sync(&self) -> Result<()> {
+        let _call = FileCall::begin("sync");
         let start = time::now();
         let synced = self.file().sync();
         self.metrics.fs(self.volume, "sync", Some(start.elapsed()));
@@ -205,17 +220,17 @@ impl File for MeteredFile {
     }
 
     fn allocate(&self, length: u64) -> Result<()> {
-        self.metrics.fs(self.volume, "allocate", None);
+        let _call = self.count("allocate");
         self.file().allocate(length)
     }
 
     fn set_modified(&self, to: SystemTime) -> Result<()> {
-        self.metrics.fs(self.volume, "utimes", None);
+        let _call = self.count("utimes");
         self.file().set_modified(to)
     }
 
     fn metadata(&self) -> Result<Metadata> {
-        self.metrics.fs(self.volume, "stat", None);
+        let _call = self.count("stat");
         self.file().metadata()
     }
 

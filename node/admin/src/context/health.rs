@@ -4,6 +4,8 @@ use locking::{NodeStatus, Role};
 use replication::receive::missing_bodies;
 
 use super::NodeContext;
+use crate::pool::QueueStatus;
+use crate::telemetry::metrics::ByQueue;
 use crate::time;
 
 /// Why a load balancer should not send clients to this node.
@@ -21,6 +23,8 @@ pub enum NotReady {
     NoSession,
     #[error("{0}")]
     Volume(String),
+    #[error("all threads for clients have been taken for {seconds} s: `roost top` shows by whom")]
+    Blocked { seconds: u64 },
     #[error("this node is drained")]
     Drained,
     #[error("this site is still being refilled from its peers")]
@@ -68,6 +72,9 @@ impl NodeContext {
         if let Some(why) = self.volume.failure(time::now()) {
             return Err(NotReady::Volume(why));
         }
+        if let Some(blocked) = self.services.registry.blocked_for() {
+            return Err(NotReady::Blocked { seconds: blocked.as_secs() });
+        }
         Ok(())
     }
 
@@ -92,6 +99,19 @@ impl NodeContext {
         metrics.replication_pending_bodies.set(wide(without_body));
         let waited = missing_bodies::longest_pending(self).map_or(0.0, |(_, waited)| waited.as_secs_f64());
         metrics.replication_pending_bodies_seconds.set(waited);
+
+        let hashes = self.services.auth.hash_queue(time::now());
+        let hashes = QueueStatus {
+            waiting: hashes.waiting,
+            running: hashes.running,
+            longest_wait: hashes.longest_wait,
+        };
+        for (queue, status) in self.services.registry.queues().chain([("password_hash", hashes)]) {
+            let by = ByQueue { queue };
+            metrics.queue_waiting.get_or_create(&by).set(wide(status.waiting as u64));
+            metrics.queue_running.get_or_create(&by).set(wide(status.running as u64));
+            metrics.queue_wait_seconds.get_or_create(&by).set(status.longest_wait.as_secs_f64());
+        }
 
         metrics.volume_suspended.set(i64::from(self.volume.is_suspended()));
         metrics.penalised_addresses.set(wide(self.services.auth.counters().penalised_addresses));

@@ -175,7 +175,7 @@ impl NodeContext {
         // The volume's monitor reports a volume that hangs.
         let _ = tokio::time::timeout(PROBE_WAIT, registry.look_for_missing_homes()).await;
 
-        let mut troubled = Vec::new();
+        let mut troubled = registry.stuck_accounts();
         for account in registry.accounts() {
             if let Some(why) = account.trouble()
                 && !self.services.is_moving_or_remote(account.id)

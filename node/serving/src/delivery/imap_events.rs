@@ -22,6 +22,7 @@ use super::evaluate::{ScriptStep, metadata};
 use super::run_scripts::unavailable;
 use super::{DeliveryContext, DeliveryError, DeliveryReport, Filter};
 use crate::accounts::Account;
+use crate::volume::io_pool::IoKind;
 
 /// The metadata entry in which a user names a script.
 const SCRIPT_ENTRY: &str = "/shared/imapsieve/script";
@@ -246,8 +247,8 @@ impl Filter {
     ) -> Result<Spooled, Refused> {
         let reader = account.reader().ok_or(Refused::NotOwner)?;
         let mailbox = view.id;
-        let mut body =
-            self.on_volume(move || Ok(reader.open(mailbox, &message))).await?.map_err(unavailable)?;
+        let opened = account.run_io(IoKind::Read, move || reader.open(mailbox, &message)).await;
+        let mut body = opened.map_err(unavailable)?.map_err(unavailable)?;
 
         let mut incoming = self.spool.begin();
         self.on_volume(move || {

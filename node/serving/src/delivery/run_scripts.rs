@@ -40,6 +40,7 @@ pub fn options(config: &config::Config) -> Result<RunOptions> {
 pub(super) fn unavailable(why: impl std::fmt::Display) -> Refused {
     Refused::Unavailable(why.to_string())
 }
+use crate::volume::io_pool::IoKind;
 
 impl Filter {
     /// Expands paths and reads dictionaries. Fails while a dictionary is down, so that no mail bypasses its rules.
@@ -109,7 +110,9 @@ impl Filter {
     ) -> Result<(SieveEvaluation, SieveInput), Refused> {
         let evaluation = loop {
             let mut evaluation;
-            (evaluation, input) = self.on_volume(move || Ok((input.evaluate()?, input))).await?;
+            let evaluate = move || input.evaluate().map(|evaluation| (evaluation, input));
+            let evaluated = arrival.account.run_io(IoKind::Read, evaluate).await;
+            (evaluation, input) = evaluated.map_err(unavailable)?.map_err(unavailable)?;
             let Some(call) = evaluation.pending.take() else { break evaluation };
             let output = self.run_program(arrival, &input, &call).await?;
             input.results.push(sieve::ProgramResult { call, output });

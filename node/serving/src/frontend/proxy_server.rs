@@ -32,7 +32,7 @@ use tracing::Instrument;
 
 use crate::accounts::Account;
 use crate::cluster::sessions::{ProxyLink, SessionSignal};
-use crate::deliverer::Deliverer;
+use crate::deliverer::{Deliverer, urgency_of};
 use crate::delivery::DeliveryError;
 use crate::frontend::backend::Backend;
 use crate::frontend::connection::ClientConnection;
@@ -314,6 +314,7 @@ impl ProxyServer {
         let sender: Option<Arc<str>> = envelope.sender.map(Into::into);
         let message_id: Arc<str> = envelope.message_id.into();
 
+        let urgency = urgency_of(recipients.len());
         let stored = stream::iter(recipients).map(|(recipient, found)| {
             let spooled = Arc::clone(&spooled);
             let message_id = Arc::clone(&message_id);
@@ -330,7 +331,7 @@ impl ProxyServer {
                 }
             }
         });
-        Ok(stored.buffered(DELIVERIES_AT_ONCE).collect().await)
+        Ok(urgency.scope(stored.buffered(DELIVERIES_AT_ONCE).collect()).await)
     }
 
     async fn find(&self, recipient: &Recipient, known: u64) -> Result<UserRecord, Outcome> {

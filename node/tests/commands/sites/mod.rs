@@ -3,6 +3,7 @@
 mod alarms;
 mod bodies;
 mod catalog;
+mod catch_up;
 mod clustered;
 mod conflict_reports;
 mod first_use;

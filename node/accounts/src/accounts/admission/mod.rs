@@ -14,9 +14,11 @@ use account::api::AccountResponse;
 use account::{Change, Refused, Request};
 use futures::future::BoxFuture;
 use replication::host::Replica as _;
+use store::volume_io::NotRun;
 use tokio::sync::oneshot;
 
-use super::Account;
+use super::{Account, WAITING_MAX};
+use crate::pool::Urgency;
 
 impl Account {
     /// Sends a request to the owner. A successful reply means that the change is durable.
@@ -37,8 +39,8 @@ impl Account {
         Box::pin(async move {
             let monitor = &self.shared.monitor;
             let scan = request.scan();
-            if monitor.is_suspended() {
-                return self.reply_while_suspended(scan);
+            if let Some(obstacle) = self.obstacle() {
+                return self.reply_without_owner(obstacle, scan);
             }
 
             if let Some(answer) = self.wait_for_quorum(&request).await {
@@ -57,8 +59,11 @@ impl Account {
             }
 
             // The volume may have been suspended during those waits.
-            if monitor.is_suspended() {
-                return self.reply_while_suspended(scan);
+            if let Some(obstacle) = self.obstacle() {
+                return self.reply_without_owner(obstacle, scan);
+            }
+            if self.queue.lock().requests() >= WAITING_MAX {
+                return self.reply_without_owner(NotRun::Overloaded, scan);
             }
             let adds = request.added().is_some() || matches!(request, Request::Change(Change::Copy { .. }));
             if adds && let Some(why) = self.shared.replicator.refusal(&self.user) {
@@ -66,8 +71,10 @@ impl Account {
             }
 
             let waits = uid_wait::waits_for_uids(&request);
+            let urgency =
+                if matches!(request, Request::Sync(_)) { Urgency::Bulk } else { Urgency::current() };
             let (sender, answer) = oneshot::channel();
-            if !self.schedule(|queue| queue.waiting.push((request, sender))) {
+            if !self.schedule_as(urgency, |queue| queue.waiting.push((request, sender))) {
                 let queue = self.queue.lock();
                 return Err(if queue.left || queue.is_retiring {
                     Refused::NotOwner
@@ -89,8 +96,9 @@ impl Account {
                         answer
                     }
                 },
-                () = monitor.wait_suspended(), if scan.is_some() => self.reply_while_suspended(scan),
+                obstacle = self.wait_for_obstacle(), if scan.is_some() => self.reply_without_owner(obstacle, scan),
                 () = monitor.wait_abandoned() => Err(Refused::Unknown),
+                () = self.load.wait_stuck() => Err(Refused::Unknown),
             }
         })
     }

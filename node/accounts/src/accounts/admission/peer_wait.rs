@@ -12,6 +12,7 @@ use replication::agreement::Agreement;
 
 use crate::accounts::homes::AccountLocation;
 use crate::accounts::{Account, RegistryContext};
+use crate::pool::Urgency;
 use crate::time;
 
 /// A peer that is up has this long to say what it has.
@@ -43,7 +44,7 @@ impl Account {
 
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            this.receive_from_peers().await;
+            Urgency::Bulk.scope(this.receive_from_peers()).await;
             this.end_rollback_wait();
 
             if this.snapshot().is_some() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use account::api::fencing::WatchedVolume;
 use account::api::{AccountResponse, Reply};
 use account::{Refused, Scan};
-use store::volume_io::SUSPENDED;
+use store::volume_io::NotRun;
 
 use crate::accounts::{Account, Registry};
 use crate::volume::monitor::VolumeMonitor;
@@ -25,16 +25,16 @@ impl Registry {
     /// Refuses all queued requests that have not started.
     pub fn refuse_waiting(&self) {
         for account in self.accounts() {
-            account.refuse_waiting();
+            account.refuse_waiting(NotRun::Suspended);
         }
     }
 }
 
 impl Account {
-    /// The reply to a request while the volume is suspended. A scan gets the current snapshot, and other requests
-    /// are refused.
-    pub(in crate::accounts) fn reply_while_suspended(
+    /// The reply to a request that cannot be started. A scan gets the current snapshot, and other requests are refused.
+    pub(in crate::accounts) fn reply_without_owner(
         &self,
+        why: NotRun,
         scan: Option<Scan>,
     ) -> Result<AccountResponse, Refused> {
         if let Some(scan) = scan
@@ -42,14 +42,15 @@ impl Account {
         {
             return Ok(AccountResponse { reply: Reply::Done, snapshot });
         }
-        Err(Refused::Unavailable(SUSPENDED.to_owned()))
+        Err(Refused::Unavailable(why.to_string()))
     }
 
     /// Replies to the queued requests that have not started.
-    fn refuse_waiting(&self) {
-        for (request, sender) in std::mem::take(&mut self.queue.lock().waiting) {
+    pub(in crate::accounts) fn refuse_waiting(&self, why: NotRun) {
+        let waiting = std::mem::take(&mut self.queue.lock().waiting);
+        for (request, sender) in waiting {
             // The caller may have stopped waiting.
-            let _ = sender.send(self.reply_while_suspended(request.scan()));
+            let _ = sender.send(self.reply_without_owner(why, request.scan()));
         }
     }
 }

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use store::paths::Home;
 use store::volume_io::SUSPENDED;
 
+use super::loads::HomeLoads;
 use super::old_notes::OldNotes;
 use super::owners::{FileOwners, Owner};
 use super::resolve::{KEPT_HOMES, Resolver};
@@ -38,6 +39,7 @@ pub struct AccountDirectory {
     /// Change it with [`Self::commit`].
     pub catalog: Catalog,
     pub shares: ShareIndex,
+    pub loads: HomeLoads,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
     /// Whether `backup.to` is set. Otherwise no account waits for a restore.
@@ -57,6 +59,7 @@ impl AccountDirectory {
         let directory = Self {
             catalog: Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?,
             shares: ShareIndex::open(Arc::clone(&fs), root)?,
+            loads: HomeLoads::default(),
             alternative: config.mail.alternative_volume().cloned(),
             has_backups: config.backup.to.is_some(),
             homes: Homes::new(root.clone(), config.mail.account_dir.clone()),

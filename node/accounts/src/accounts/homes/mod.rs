@@ -8,6 +8,7 @@ pub mod foreign_store;
 pub mod journal_scan;
 mod last_version;
 mod linked_store;
+pub mod loads;
 pub(super) mod location;
 pub mod notes;
 pub mod old_notes;

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 use auth::passdb::{FindEntry, PassdbEntry, Secret};
 use auth::{Unavailable, UserName};
 use catalog::{Entry, NamingCause, Placement};
+use model::user::account_id;
 use store::dovecot::{Layout, StoreKind};
 use store::location::ConfiguredLocation;
-use store::volume_io::SUSPENDED;
+use store::volume_io::{NotRun, SUSPENDED};
 
 use super::AccountLocation;
 use super::directory::AccountDirectory;
@@ -65,6 +66,12 @@ impl Resolver<'_> {
         if directory.monitor.is_suspended() {
             return Err(unavailable(SUSPENDED));
         }
+        let load = directory.loads.of(account_id(&user.account), user.user.as_str(), &place.home);
+        if load.is_stuck() {
+            return Err(unavailable(NotRun::Stuck));
+        }
+
+        let _running = load.enter();
         if let Some(inner) = inner
             && self.occupant(&inner.root).is_some()
         {

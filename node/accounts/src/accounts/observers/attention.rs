@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 
 use account::api::AccountResponse;
 use account::{Owner, Refused, Reply};
+use futures::StreamExt as _;
 use store::paths::Home;
 
 use crate::accounts::{Account, Registry};
 use crate::time;
+use crate::volume::io_pool::IoKind;
 
 /// A failure or a burst of removals is reported for this long.
 const REMEMBER: Duration = Duration::from_secs(900);
@@ -16,6 +18,7 @@ const REMEMBER: Duration = Duration::from_secs(900);
 const BODY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// The most homes that are looked at for one verdict. The accounts take turns.
 const HOMES_MAX: usize = 256;
+const HOMES_AT_ONCE: usize = 4;
 
 #[derive(Default)]
 pub(in crate::accounts) struct Troubles {
@@ -101,16 +104,17 @@ impl Registry {
             account.snapshot().is_some_and(|snapshot| snapshot.lsn > 0)
                 || account.troubles.lock().is_home_gone
         });
+        // One that is at work notices by itself, and another look would hang with it.
+        accounts.retain(|account| account.load.running() == 0);
         accounts.sort_by_cached_key(|account| account.troubles.lock().home_seen_at);
         accounts.truncate(HOMES_MAX);
 
-        let look = move || {
-            for account in accounts {
-                account.look_for_home();
+        let look = |account: Arc<Account>| async move {
+            let looked_at = Arc::clone(&account);
+            if let Err(why) = account.run_io(IoKind::Read, move || looked_at.look_for_home()).await {
+                tracing::debug!(user = account.user, %why, "cannot look for the home");
             }
         };
-        if let Err(why) = self.shared.threads.run_command(look).await {
-            tracing::debug!(%why, "cannot look for missing homes");
-        }
+        futures::stream::iter(accounts).for_each_concurrent(HOMES_AT_ONCE, look).await;
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod backup_only;
 mod descriptors;
 mod dormant;
+pub(super) mod fenced;
 mod move_out;
 pub(super) mod residence;
 pub mod takeovers;
@@ -33,12 +34,15 @@ use takeovers::TakeOver;
 const CLOSING_MAX: usize = 64;
 /// How long a stopping node goes on writing the checkpoints of resting accounts.
 const RESTING_CLOSE_TIME: Duration = Duration::from_secs(1);
+/// How long a stopping node closes accounts. What is left has a complete journal, as after a crash.
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(45);
 
 /// All open accounts.
 #[derive(ThreadSafe)]
 pub struct Registry {
     pub(super) shared: Arc<RegistryContext>,
     pub(super) pool: Arc<Pool>,
+    pub(super) fenced: Arc<fenced::FencedOwners>,
     open: Mutex<Accounts>,
     /// Held while an account is closed to be reopened under another name or home.
     renaming: tokio::sync::Mutex<()>,
@@ -61,6 +65,7 @@ impl Registry {
         Arc::new(Self {
             shared,
             pool,
+            fenced: Arc::default(),
             open: Mutex::default(),
             renaming: tokio::sync::Mutex::default(),
             changing: tokio::sync::Mutex::default(),
@@ -114,6 +119,10 @@ impl Registry {
         Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, key, user, location))))
     }
 
+    pub(super) fn find(&self, account: AccountId) -> Option<Arc<Account>> {
+        self.open.lock().open.get(&account).cloned()
+    }
+
     /// The recorded takeovers of this account by this node.
     pub fn takeovers(&self, account: AccountId) -> Vec<TakeOver> {
         self.shared.takeovers.of(account)
@@ -137,7 +146,8 @@ impl Registry {
         self.open.lock().open.values().filter(|account| account.snapshot.borrow().is_some()).count()
     }
 
-    /// Schedules the background work that is due, which includes resting and closing unused accounts.
+    /// Schedules the background work that is due, which includes resting and closing unused accounts. Must be called
+    /// once a second.
     pub fn tick(&self) {
         if self.shared.monitor.is_suspended() {
             return;
@@ -150,12 +160,14 @@ impl Registry {
             memory_bytes += account.residence.memory_bytes();
             resting += i64::from(account.residence.is_resting());
             if account.is_due(now_us) {
-                account.schedule(|queue| queue.tick = true);
+                account.schedule_upkeep();
             } else if !account.residence.is_resting() && account.is_dormant() {
                 self.forget(account);
             }
         }
 
+        self.watch_file_calls();
+        self.fenced.report(time::now());
         self.shared.metrics.accounts_resting.set(resting);
         self.shared.metrics.accounts_memory_bytes.set(memory_bytes.cast_signed());
         if memory_bytes > self.shared.memory_bytes_max {
@@ -164,7 +176,7 @@ impl Registry {
     }
 
     /// Closes all accounts and refuses new ones. Closing makes all changes durable and writes them back for
-    /// other programs. Returns false without waiting if the volume is suspended.
+    /// other programs. Returns false if a thread may still be waiting for the volume.
     ///
     /// Resting accounts have done that already, and lack only a checkpoint. They get one for as long as
     /// [`RESTING_CLOSE_TIME`] lasts, so their number does not delay the stop.
@@ -186,7 +198,8 @@ impl Registry {
         });
 
         tokio::select! {
-            () = close => true,
+            () = close => self.stuck_accounts().is_empty(),
+            () = tokio::time::sleep(CLOSE_TIME_MAX) => false,
             () = self.shared.monitor.wait_suspended() => false,
         }
     }
@@ -199,7 +212,12 @@ impl Account {
             queue.close = Some(sender);
             queue.held = false;
         });
-        if closed.await.is_err() {
+
+        let is_closed = tokio::select! {
+            closed = closed => closed.is_ok(),
+            () = self.load.wait_stuck() => false,
+        };
+        if !is_closed {
             tracing::warn!(user = %self.user, "account was not closed cleanly; its journal is complete");
         }
     }

@@ -39,7 +39,7 @@ impl Residence {
     }
 
     /// The memory that stays in use unless the account is evicted.
-    pub(super) fn memory_bytes(&self) -> u64 {
+    pub(in crate::accounts) fn memory_bytes(&self) -> u64 {
         if self.is_evicted() { 0 } else { self.memory_bytes.load(Ordering::Relaxed) }
     }
 
@@ -136,7 +136,7 @@ impl Registry {
             if account.times.used_us.load(Ordering::Relaxed) == used_us {
                 excess_bytes = excess_bytes.saturating_sub(account.residence.memory_bytes());
                 account.residence.is_evicted.store(true, Ordering::Release);
-                account.schedule(|queue| queue.tick = true);
+                account.schedule_upkeep();
             }
         }
     }

@@ -25,6 +25,7 @@ use crate::services::backup::mark::MarkReader;
 use crate::services::backup::save::{AccountSaver, Coverage, SavedAccount};
 use crate::services::backup::status::BackupStatus;
 use crate::time;
+use crate::volume::io_pool::IoKind;
 
 /// With more failures, the status has only their summary.
 const FAILED_ACCOUNTS_MAX: usize = 20;
@@ -298,7 +299,9 @@ async fn has_begun_here(context: &AdminContext, entry: &Entry) -> Result<bool, A
     let Some(placement) = entry.stored() else { return Ok(false) };
     let directory = Arc::clone(&services.directory);
     let home = directory.absolute(&placement.home);
-    let journal = services.threads.run_background(move || directory.journal_in(&home)).await?;
+    let load = directory.load_of(entry);
+    let journal =
+        services.threads.run_for(&load, IoKind::Background, move || directory.journal_in(&home)).await?;
     Ok(journal.map_err(AdminError::try_again)?.is_some())
 }
 

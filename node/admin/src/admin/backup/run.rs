@@ -20,7 +20,9 @@ use crate::admin::{AdminContext, AdminError, SiteOperation};
 use crate::services::backup::save::{AccountSaver, Coverage};
 use crate::time;
 
-const MARKS_PER_JOB: usize = 128;
+/// Progress is reported after this many accounts.
+const MARKS_PER_STEP: usize = 128;
+const MARKS_AT_ONCE: usize = 4;
 
 #[derive(Serialize)]
 pub struct BackUpShare {
@@ -86,7 +88,7 @@ impl NodeRun<'_> {
         let services = &self.context.running.services;
         let mut changed = Vec::new();
         let mut done = 0;
-        for some in users.chunks(MARKS_PER_JOB) {
+        for some in users.chunks(MARKS_PER_STEP) {
             let mut saved = Vec::new();
             for listed in some {
                 let id = account_id(&listed.account);
@@ -101,10 +103,11 @@ impl NodeRun<'_> {
                 }
             }
 
-            let marks = self.saver.marks.clone();
-            let read = move |(listed, entry)| (listed, AccountKey::of(&entry), marks.read(&entry));
+            let marks = &self.saver.marks;
+            let read =
+                |(listed, entry)| async move { (listed, AccountKey::of(&entry), marks.read(entry).await) };
             let marked: Vec<_> =
-                services.threads.run_background(|| saved.into_iter().map(read).collect()).await?;
+                futures::stream::iter(saved).map(read).buffered(MARKS_AT_ONCE).collect().await;
             for (listed, account, mark) in marked {
                 if mark.is_ok_and(|mark| self.known.confirm(account, mark.hash)) {
                     self.share.report.done.created.unchanged += 1;

@@ -38,7 +38,7 @@ use crate::accounts::Account;
 use crate::accounts::maildrop::{MaildropClaimant, MaildropGuard};
 use crate::accounts::observers::removals::PendingRemoval;
 use crate::accounts::registry::usage::SessionGuard;
-use crate::deliverer::{Deliverer, RecipientBatch, RecipientDelivery};
+use crate::deliverer::{Deliverer, RecipientBatch, RecipientDelivery, urgency_of};
 use crate::frontend::shared_mailbox::{ActingUser, SharedSessionLinks};
 use crate::services::Services;
 use crate::telemetry::activity::{Activity, ActivityKind};
@@ -584,8 +584,10 @@ impl Backend {
             && !services.departures.is_leaving(account.bucket())
         {
             let session = self.session.clone();
+            let urgency = urgency_of(self.recipients.len());
             return Box::pin(async move {
-                let delivered = Deliverer::new(&services).deliver(&session, record, append, envelope).await;
+                let deliverer = Deliverer::new(&services);
+                let delivered = urgency.scope(deliverer.deliver(&session, record, append, envelope)).await;
                 (ticket, BackendStep::Answer(BackendReply::Delivery(DeliveryReply::Delivered(delivered))))
             });
         }

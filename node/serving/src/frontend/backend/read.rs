@@ -13,10 +13,11 @@ use session::{BackendReply, Read, ReadFailed, ReadReply, Ticket};
 use store::body::Body;
 use store::volume_io::NotRun;
 
-use super::{Backend, BackendFuture, BackendStep, OpenBody, SessionAccount, ready};
+use super::{Backend, BackendFuture, BackendStep, OpenBody, ready};
+use crate::accounts::Account;
 use crate::budgets::shares::ReadCost;
 use crate::time;
-use crate::volume::io_pool::IoPool;
+use crate::volume::io_pool::IoKind;
 
 /// The estimated memory for one message's cached fields or sort values.
 const FIELDS_BYTES: u64 = 2 << 10;
@@ -63,30 +64,33 @@ impl Backend {
     }
 
     fn prepare_read(&mut self, ticket: Ticket, read: Read) -> BackendFuture {
-        let known = |joined: &SessionAccount| joined.account.reader().or_else(|| joined.known.reader.clone());
-        let reader = self.joined.as_ref().and_then(known);
+        let Some(joined) = &self.joined else { return ready(ticket, read_without_account(&read)) };
+        let account = Arc::clone(&joined.account);
+        let reader = account.reader().or_else(|| joined.known.reader.clone());
         let Some(mut reader) = reader else { return ready(ticket, read_without_account(&read)) };
         if let Some(account) = self.virtual_account() {
             reader = account.virtual_reader(reader);
         }
 
-        let threads = Arc::clone(&self.services.threads);
         let share = self.share.clone();
         let answer = move |reply| (ticket, BackendStep::Answer(BackendReply::Read(reply)));
 
         match read {
             Read::Narrow { view, query } => {
-                let account = self.joined.as_ref().map(|joined| Arc::clone(&joined.account));
+                let searched = Arc::clone(&account);
                 Box::pin(async move {
                     let original = Arc::clone(&query);
-                    let narrowed =
-                        threads.run_search(move || account?.narrow(&view, &query)).await.ok().flatten();
+                    let narrowed = account
+                        .run_io(IoKind::Search, move || searched.narrow(&view, &query))
+                        .await
+                        .ok()
+                        .flatten();
                     answer(ReadReply::Narrowed(narrowed.map_or(original, Arc::new)))
                 })
             }
             Read::Layout { mailbox, message, parts, span } => Box::pin(async move {
-                let layout = threads
-                    .run(move || {
+                let layout = account
+                    .run_io(IoKind::Read, move || {
                         reader.decoded_layout(mailbox, &message, &parts, span).map(Arc::new).map_err(failed)
                     })
                     .await;
@@ -94,13 +98,13 @@ impl Backend {
             }),
             Read::Describe { mailbox, messages, fields } => Box::pin(async move {
                 let describe = move |now, messages: &[_]| reader.fetch_fields(now, mailbox, messages, fields);
-                answer(ReadReply::Described(read_each(&threads, false, messages, describe).await))
+                answer(ReadReply::Described(read_each(&account, IoKind::Read, messages, describe).await))
             }),
             Read::Search { mailbox, messages, query } => Box::pin(async move {
                 let most = share.map_or(1, |share| share.search_threads());
                 let search =
                     move |now, messages: &[_]| reader.search_within(most, now, mailbox, messages, &query);
-                answer(ReadReply::Found(read_each(&threads, true, messages, search).await))
+                answer(ReadReply::Found(read_each(&account, IoKind::Search, messages, search).await))
             }),
             Read::SortValues { mailbox, messages, sort_spec } => Box::pin(async move {
                 if let Some(known) = reader.cached_sort_values(&messages, &sort_spec) {
@@ -110,7 +114,7 @@ impl Backend {
 
                 let values =
                     move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &sort_spec);
-                answer(ReadReply::SortValues(read_each(&threads, true, messages, values).await))
+                answer(ReadReply::SortValues(read_each(&account, IoKind::Search, messages, values).await))
             }),
             Read::Sort { values, sort_spec } => Box::pin(async move {
                 // CPU-bound, with no volume I/O.
@@ -119,7 +123,8 @@ impl Backend {
                 answer(ReadReply::Sorted(arranged))
             }),
             Read::Whole { mailbox, messages } => Box::pin(async move {
-                let whole = threads.run(move || reader.read_concatenated(mailbox, &messages)).await;
+                let whole =
+                    account.run_io(IoKind::Read, move || reader.read_concatenated(mailbox, &messages)).await;
                 answer(ReadReply::Octets(whole.map(Bytes::from).map_err(not_read)))
             }),
             Read::Octets { mailbox, message, offset, length } => {
@@ -130,13 +135,9 @@ impl Backend {
                 Box::pin(async move {
                     // The client may already have part of this message, so wait for the volume instead of
                     // failing.
-                    let begun = body.is_some();
+                    let kind = if body.is_some() { IoKind::RestOfResponse } else { IoKind::Read };
                     let octets = move || read_octets(&reader, mailbox, &message, body, offset, length);
-                    let read = if begun {
-                        threads.run_to_completion(octets).await
-                    } else {
-                        threads.run(octets).await
-                    };
+                    let read = account.run_io(kind, octets).await;
                     let (octets, body) = read.unwrap_or_else(|why| (Err(not_read(why)), None));
                     (ticket, BackendStep::Octets(octets, body))
                 })
@@ -147,15 +148,14 @@ impl Backend {
 
 /// Runs `read` on a volume I/O thread and returns one result per message.
 async fn read_each<T: Clone + Send + 'static>(
-    threads: &IoPool,
-    is_search: bool,
+    account: &Account,
+    kind: IoKind,
     messages: Vec<MessageView>,
     read: impl FnOnce(account::Now, &[MessageView]) -> Vec<Result<T, ReadError>> + Send + 'static,
 ) -> Vec<Result<T, ReadFailed>> {
     let count = messages.len();
     let work = move || read(time::wall(), &messages);
-    let done = if is_search { threads.run_search(work).await } else { threads.run(work).await };
-    match done {
+    match account.run_io(kind, work).await {
         Ok(read) => read.into_iter().map(|read| read.map_err(failed)).collect(),
         Err(why) => vec![Err(not_read(why)); count],
     }
@@ -205,7 +205,7 @@ fn read_without_account(read: &Read) -> BackendReply {
 
 fn not_read(why: NotRun) -> ReadFailed {
     match why {
-        NotRun::Suspended => ReadFailed::Unavailable(why.to_string()),
+        NotRun::Suspended | NotRun::Stuck | NotRun::Overloaded => ReadFailed::Unavailable(why.to_string()),
         NotRun::Died => ReadFailed::Failed(why.to_string()),
     }
 }

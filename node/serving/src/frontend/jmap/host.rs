@@ -30,6 +30,7 @@ use crate::delivery::outgoing::Outgoing;
 use crate::delivery::submission::SubmissionError;
 use crate::frontend::backend::send_request;
 use crate::time;
+use crate::volume::io_pool::IoKind;
 
 const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(240);
 /// Messages are read one at a time, so this bounds the memory of most reads.
@@ -179,13 +180,8 @@ impl jmap::Host for OpenAccount {
         };
         let cost = ReadCost { is_search, memory_bytes: volume_bytes.min(READ_MEMORY_MAX), volume_bytes };
 
-        let threads = &self.service.services.threads;
-        let ran = self
-            .share
-            .run(cost, async {
-                if is_search { threads.run_search(job).await } else { threads.run(job).await }
-            })
-            .await;
+        let kind = if is_search { IoKind::Search } else { IoKind::Read };
+        let ran = self.share.run(cost, self.account.run_io(kind, job)).await;
         self.share.release();
         ran.map_err(|why| Refused::Unavailable(why.to_string()))
     }

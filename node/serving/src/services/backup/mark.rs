@@ -24,6 +24,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::witness;
 use crate::services::Services;
 use crate::time;
+use crate::volume::io_pool::IoKind;
 
 /// Longer than the tick of a file system's clock.
 const FINE_TICK: Duration = Duration::from_millis(12);
@@ -54,8 +55,13 @@ pub struct MarkReader {
 }
 
 impl MarkReader {
-    /// Blocking.
-    pub fn read(&self, entry: &Entry) -> Result<ChangeMark, AccountError> {
+    pub async fn read(&self, entry: Entry) -> Result<ChangeMark, AccountError> {
+        let load = self.services.directory.load_of(&entry);
+        let this = self.clone();
+        self.services.threads.run_for(&load, IoKind::Background, move || this.read_blocking(&entry)).await?
+    }
+
+    fn read_blocking(&self, entry: &Entry) -> Result<ChangeMark, AccountError> {
         let services = &self.services;
         let fs = &*services.directory.owners.fs_of(entry.record.id());
         let mut facts = Facts { fs, bytes: Vec::new(), newest: Duration::ZERO };

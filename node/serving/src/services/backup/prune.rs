@@ -23,7 +23,10 @@ impl Services {
         account: AccountKey,
         keep: Keep,
     ) -> Result<Pruned, BackupError> {
-        let lock = self.backups.lock(account.id).await;
+        let known = self.directory.catalog.read().get(account.id);
+        let load = known.map(|entry| self.directory.load_of(&entry)).unwrap_or_default();
+        let lock = super::save::unless_stuck(&load, self.backups.lock(account.id)).await?;
+
         let entry = self.directory.catalog.read().get(account.id);
         let deletions = entry.iter().flat_map(|entry| &entry.record.deletions);
         let deleted_at_us =

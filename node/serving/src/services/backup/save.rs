@@ -16,14 +16,17 @@ use catalog::{Entry, Generation};
 use futures::future::BoxFuture;
 use model::{ContentId, EntryId};
 use store::dovecot::Guids;
+use store::volume_io::NotRun;
 
 use super::BackupError;
-use super::mark::{ChangeMark, MarkReader};
+use super::mark::MarkReader;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::budgets::load::AccountLoad;
 use crate::cluster::departures::any_account;
 use crate::services::Services;
 use crate::time;
+use crate::volume::io_pool::IoKind;
 
 /// A capture can change files itself, which outdates the mark before it. A busy account keeps an outdated one.
 const CAPTURES_MAX: usize = 3;
@@ -56,6 +59,15 @@ impl Services {
     }
 }
 
+/// Gives up on an account whose home hangs, so that the other accounts are still saved.
+pub(super) async fn unless_stuck<T>(load: &AccountLoad, work: impl Future<Output = T>) -> Result<T, NotRun> {
+    tokio::select! {
+        biased;
+        () = load.wait_stuck() => Err(NotRun::Stuck),
+        done = work => Ok(done),
+    }
+}
+
 pub struct AccountSaver {
     pub marks: MarkReader,
     pub repository: Repository,
@@ -71,7 +83,11 @@ impl AccountSaver {
     ) -> BoxFuture<'a, Result<SavedAccount, BackupError>> {
         Box::pin(async move {
             let services = &self.marks.services;
-            let lock = services.backups.lock(model::user::account_id(&user.account)).await;
+            let entry = services.directory.catalog.read().entry(&user.account);
+            let load = services.directory.load_of(&entry);
+            // A job that hangs in the home keeps the lock.
+            let lock =
+                unless_stuck(&load, services.backups.lock(model::user::account_id(&user.account))).await?;
             let account = services.unopened(user).await?;
             services.quotas.apply(&account, user.user.as_str(), &user.extra);
 
@@ -83,10 +99,11 @@ impl AccountSaver {
             let caller = Arc::downgrade(&waiting);
             let if_diverged = self.if_diverged;
             let write = move |repository: &Repository| {
+                let _running = captured.account.load.enter();
                 let _guards = (in_use, lock);
                 captured.write(repository, &guids, if_diverged, &caller)
             };
-            services.backups.with(&self.repository, write).await
+            unless_stuck(&load, services.backups.with(&self.repository, write)).await?
         })
     }
 
@@ -95,7 +112,7 @@ impl AccountSaver {
         account: Arc<Account>,
         generation: Generation,
     ) -> Result<CapturedAccount, AccountError> {
-        let mut mark = self.mark(self.entry(&account, generation)?).await?;
+        let mut mark = self.marks.read(self.entry(&account, generation)?).await?;
         let mut captures = 0;
         loop {
             let mut times = DirectoryTimes::Settled;
@@ -110,7 +127,7 @@ impl AccountSaver {
             captures += 1;
 
             let entry = self.entry(&account, generation)?;
-            let after = self.mark(entry.clone()).await?;
+            let after = self.marks.read(entry.clone()).await?;
             if after.hash == mark.hash || captures == CAPTURES_MAX {
                 return Ok(CapturedAccount {
                     description: describe(&account, entry, &response.reply, &response.snapshot),
@@ -128,10 +145,9 @@ impl AccountSaver {
 
     /// An adoption stores GUIDs before it commits their messages, so call this after the capture.
     async fn read_guids(&self, account: &Account) -> Result<Vec<u8>, AccountError> {
-        let services = &self.marks.services;
         let home = account.home().to_owned();
         let fs = Arc::clone(&account.fs);
-        Ok(services.threads.run_background(move || Guids::read_lines(&*fs, &home)).await??)
+        Ok(account.run_io(IoKind::Background, move || Guids::read_lines(&*fs, &home)).await??)
     }
 
     fn entry(&self, account: &Account, generation: Generation) -> Result<Entry, AccountError> {
@@ -140,11 +156,6 @@ impl AccountSaver {
             return Err(AccountError::Deleted);
         }
         Ok(entry)
-    }
-
-    async fn mark(&self, entry: Entry) -> Result<ChangeMark, AccountError> {
-        let marks = self.marks.clone();
-        self.marks.services.threads.run_background(move || marks.read(&entry)).await?
     }
 }
 

@@ -27,6 +27,7 @@ use crate::accounts::homes::files::names;
 use crate::accounts::removal::DeletionOrder;
 use crate::services::Services;
 use crate::time;
+use crate::volume::io_pool::IoKind;
 
 /// The accounts that each round of the background search looks at.
 const ROUND_ACCOUNTS: usize = 256;
@@ -88,7 +89,8 @@ impl Services {
         let id = entry.record.id();
         let directory = Arc::clone(&self.directory);
         let home = placement.home.clone();
-        if !on_volume(&self.threads, move || is_missing(&directory, &home)).await? {
+        let load = directory.load_of(entry);
+        if !self.threads.run_for(&load, IoKind::Site, move || is_missing(&directory, &home)).await?? {
             missing_since.remove(&id);
         } else if missing_since.entry(id).or_insert_with(time::now).elapsed() >= GRACE {
             missing_since.remove(&id);

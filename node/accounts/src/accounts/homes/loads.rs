@@ -1,0 +1,69 @@
+//! Finds the [`AccountLoad`] of each account, also of one that is not open.
+//!
+//! Lookups, surveys and backups look into the homes of closed accounts. They use the same load as the account's owner, so
+//! a home that hangs is noticed, named and refused whoever meets it first.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use catalog::Entry;
+use model::AccountId;
+use parking_lot::Mutex;
+
+use super::directory::AccountDirectory;
+use crate::budgets::load::AccountLoad;
+
+/// An entry lasts for as long as its load is in use.
+#[derive(Default)]
+pub struct HomeLoads(Mutex<HashMap<AccountId, KnownLoad>>);
+
+struct KnownLoad {
+    user: String,
+    home: PathBuf,
+    load: Weak<AccountLoad>,
+}
+
+pub struct HomeLoad {
+    pub account: AccountId,
+    pub user: String,
+    pub home: PathBuf,
+    pub load: Arc<AccountLoad>,
+}
+
+impl HomeLoads {
+    pub fn of(&self, account: AccountId, user: &str, home: &Path) -> Arc<AccountLoad> {
+        let mut all = self.0.lock();
+        let load = all.get(&account).and_then(|known| known.load.upgrade()).unwrap_or_default();
+        let known = KnownLoad { user: user.to_owned(), home: home.to_owned(), load: Arc::downgrade(&load) };
+        all.insert(account, known);
+        load
+    }
+
+    /// Lists the loads that `is_wanted` accepts, and forgets those that are no longer in use.
+    pub fn select(&self, is_wanted: impl Fn(&AccountLoad) -> bool) -> Vec<HomeLoad> {
+        let mut selected = Vec::new();
+        self.0.lock().retain(|account, known| {
+            let Some(load) = known.load.upgrade() else { return false };
+            if is_wanted(&load) {
+                selected.push(HomeLoad {
+                    account: *account,
+                    user: known.user.clone(),
+                    home: known.home.clone(),
+                    load,
+                });
+            }
+            true
+        });
+        selected
+    }
+}
+
+impl AccountDirectory {
+    /// The load for work in the home that the catalog has for the account.
+    pub fn load_of(&self, entry: &Entry) -> Arc<AccountLoad> {
+        let recorded = entry.stored().map(|placement| self.absolute(&placement.home));
+        let home = recorded.or_else(|| self.default_home(&entry.record.key)).unwrap_or_default();
+        self.loads.of(entry.record.id(), entry.user().as_str(), &home)
+    }
+}

@@ -1,0 +1,270 @@
+//! What one account takes of the node's threads, and whether its home still answers.
+//!
+//! A thread that works for an account says so with [`AccountLoad::enter`]. The file system layer then reports each of
+//! that thread's calls with [`FileCall::begin`].
+//!
+//! Invariants:
+//! - An account is stuck from the moment that one call has lasted [`STUCK_S`] seconds until that call returns. A long job
+//!   whose calls return is not stuck.
+//! - Besides its owner's thread, an account has at most [`ACCOUNT_THREADS`]. A job keeps its place until it ends, also if
+//!   its caller has left.
+
+use std::cell::RefCell;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+
+use crate::time;
+
+/// Longer than it takes to find that the whole volume hangs.
+pub const STUCK_S: u32 = 10;
+/// The reads and searches of one account that run at a time.
+pub const ACCOUNT_THREADS: usize = 8;
+/// The usage decays with this time constant, so it stands for about the last minute.
+const RECENT: Duration = Duration::from_secs(60);
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<AccountLoad>>> = const { RefCell::new(None) };
+}
+
+pub struct AccountLoad {
+    state: Mutex<LoadState>,
+    threads: Semaphore,
+    on_stuck: Notify,
+}
+
+#[derive(Default)]
+struct LoadState {
+    usage: RecentUsage,
+    /// The time up to which `usage` is computed.
+    counted_until: Option<Instant>,
+    running: u32,
+    calls_begun: u64,
+    pending: Vec<PendingCall>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RecentUsage {
+    /// Includes the time that threads waited for the volume.
+    pub thread_seconds: f64,
+    pub file_calls: f64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct PendingCall {
+    number: u64,
+    pub operation: &'static str,
+    pub seconds: u32,
+}
+
+impl Default for AccountLoad {
+    fn default() -> Self {
+        Self { state: Mutex::default(), threads: Semaphore::new(ACCOUNT_THREADS), on_stuck: Notify::new() }
+    }
+}
+
+impl AccountLoad {
+    /// Charges the calling thread to this account until the guard is dropped.
+    pub fn enter(self: &Arc<Self>) -> RunningJob {
+        let mut state = self.state.lock();
+        state.advance(time::now());
+        state.running += 1;
+
+        RunningJob { load: Arc::clone(self), outer: CURRENT.replace(Some(Arc::clone(self))) }
+    }
+
+    /// Waits until the account may take another thread.
+    pub async fn take_thread(self: &Arc<Self>) -> ThreadShare {
+        // The semaphore is never closed.
+        if let Ok(permit) = self.threads.acquire().await {
+            permit.forget();
+        }
+        ThreadShare(Arc::clone(self))
+    }
+
+    /// Adds a second to the pending calls, and returns how many are stuck. Counting, unlike a clock, does not blame
+    /// the home for a pause of this process.
+    pub fn count_second(&self) -> usize {
+        let mut state = self.state.lock();
+        for call in &mut state.pending {
+            call.seconds += 1;
+        }
+
+        let stuck = state.stuck_calls().count();
+        drop(state);
+        if stuck > 0 {
+            self.on_stuck.notify_waiters();
+        }
+        stuck
+    }
+
+    /// The oldest call that is stuck.
+    pub fn stuck_call(&self) -> Option<PendingCall> {
+        self.state.lock().stuck_calls().next().copied()
+    }
+
+    pub fn is_stuck(&self) -> bool {
+        self.stuck_call().is_some()
+    }
+
+    pub fn is_stuck_by_next_second(&self) -> bool {
+        self.state.lock().pending.iter().any(|call| call.seconds + 1 >= STUCK_S)
+    }
+
+    /// Returns at once if the account is stuck already.
+    pub async fn wait_stuck(&self) {
+        let notified = pin!(self.on_stuck.notified());
+        if !self.is_stuck() {
+            notified.await;
+        }
+    }
+
+    /// The number of threads that work for the account.
+    pub fn running(&self) -> u32 {
+        self.state.lock().running
+    }
+
+    pub fn usage(&self, now: Instant) -> RecentUsage {
+        let mut state = self.state.lock();
+        state.advance(now);
+        state.usage
+    }
+}
+
+impl LoadState {
+    fn stuck_calls(&self) -> impl Iterator<Item = &PendingCall> {
+        self.pending.iter().filter(|call| call.seconds >= STUCK_S)
+    }
+
+    fn advance(&mut self, now: Instant) {
+        let since = self.counted_until.unwrap_or(now);
+        self.counted_until = Some(now.max(since));
+        let kept = (-now.saturating_duration_since(since).div_duration_f64(RECENT)).exp();
+
+        let added = f64::from(self.running) * RECENT.as_secs_f64() * (1.0 - kept);
+        self.usage.thread_seconds = self.usage.thread_seconds * kept + added;
+        self.usage.file_calls *= kept;
+    }
+}
+
+/// One of an account's [`ACCOUNT_THREADS`].
+pub struct ThreadShare(Arc<AccountLoad>);
+
+impl ThreadShare {
+    /// Runs `work` on the calling thread, at the account's expense.
+    pub fn run<T>(self, work: impl FnOnce() -> T) -> T {
+        let _running = self.0.enter();
+        work()
+    }
+}
+
+impl Drop for ThreadShare {
+    fn drop(&mut self) {
+        self.0.threads.add_permits(1);
+    }
+}
+
+pub struct RunningJob {
+    load: Arc<AccountLoad>,
+    /// Whom the thread worked for before.
+    outer: Option<Arc<AccountLoad>>,
+}
+
+impl Drop for RunningJob {
+    fn drop(&mut self) {
+        CURRENT.set(self.outer.take());
+
+        let mut state = self.load.state.lock();
+        state.advance(time::now());
+        state.running -= 1;
+    }
+}
+
+/// A call to the file system, which lasts until this is dropped.
+pub struct FileCall {
+    load: Arc<AccountLoad>,
+    number: u64,
+}
+
+impl FileCall {
+    /// Returns `None` on a thread that works for no account.
+    pub fn begin(operation: &'static str) -> Option<Self> {
+        let load = CURRENT.try_with(|current| current.borrow().clone()).ok()??;
+        let mut state = load.state.lock();
+        state.usage.file_calls += 1.0;
+        state.calls_begun += 1;
+
+        let number = state.calls_begun;
+        state.pending.push(PendingCall { number, operation, seconds: 0 });
+        drop(state);
+        Some(Self { load, number })
+    }
+}
+
+impl Drop for FileCall {
+    fn drop(&mut self) {
+        self.load.state.lock().pending.retain(|call| call.number != self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn only_a_single_long_call_makes_an_account_stuck_and_only_until_it_returns() {
+        let load = Arc::<AccountLoad>::default();
+        let _job = load.enter();
+        for _ in 0..3 * STUCK_S {
+            let _call = FileCall::begin("read");
+            assert_eq!(load.count_second(), 0);
+        }
+
+        let call = FileCall::begin("sync");
+        let mut waiter = pin!(load.wait_stuck());
+        for _ in 0..STUCK_S {
+            assert!(waiter.as_mut().now_or_never().is_none());
+            load.count_second();
+        }
+        assert!(waiter.now_or_never().is_some());
+        assert_eq!(load.stuck_call().unwrap().operation, "sync");
+
+        drop(call);
+        assert!(!load.is_stuck());
+    }
+
+    #[test]
+    fn a_call_after_the_job_is_charged_to_nobody() {
+        let load = Arc::<AccountLoad>::default();
+        drop(load.enter());
+        assert!(FileCall::begin("read").is_none());
+    }
+
+    #[test]
+    fn an_account_gets_only_its_share_of_the_threads() {
+        let load = Arc::<AccountLoad>::default();
+        let mut taken: Vec<_> = std::iter::from_fn(|| load.take_thread().now_or_never()).take(100).collect();
+        assert_eq!(taken.len(), ACCOUNT_THREADS);
+
+        taken.pop().unwrap().run(|| ());
+        assert!(load.take_thread().now_or_never().is_some());
+    }
+
+    #[test]
+    fn usage_includes_a_running_job_and_then_fades() {
+        let start = time::now();
+        let mut state = LoadState { running: 2, ..LoadState::default() };
+        state.advance(start);
+        state.advance(start + Duration::from_secs(1));
+        assert!((1.9..2.0).contains(&state.usage.thread_seconds), "{:?}", state.usage);
+
+        state.running = 0;
+        state.advance(start + RECENT * 10);
+        assert!(state.usage.thread_seconds < 0.001, "{:?}", state.usage);
+    }
+}

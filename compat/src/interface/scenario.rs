@@ -28,6 +28,7 @@ cluster pki init other-pki
 cluster pki issue other-pki --site c --node 1
 doctor data
 who
+top --once
 kick GRACE
 mailbox create ADA Projects Old --subscribe
 save ADA --mailbox Old

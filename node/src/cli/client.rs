@@ -122,7 +122,7 @@ pub(super) fn socket(globals: &Globals) -> Result<PathBuf, AdminError> {
     }
 }
 
-async fn call(
+pub(super) async fn call(
     socket: &Path,
     arguments: Vec<String>,
     input: CommandInput,

@@ -67,7 +67,12 @@ fn audit(command: &Command, arguments: &[String]) {
     // MTAs and monitoring run these all the time.
     if matches!(
         command,
-        Command::Deliver(_) | Command::Check | Command::Stats(_) | Command::Who(_) | Command::Lock(_)
+        Command::Deliver(_)
+            | Command::Check
+            | Command::Stats(_)
+            | Command::Who(_)
+            | Command::Top(_)
+            | Command::Lock(_)
     ) {
         return;
     }

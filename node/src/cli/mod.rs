@@ -123,6 +123,7 @@ pub(crate) enum Command {
     Dict(commands::dict::DictCommand),
     /// List live sessions
     Who(commands::who::WhoArgs),
+    Top(commands::top::TopArgs),
     Activity(commands::activity::ActivityArgs),
     /// Disconnect a user's sessions
     Kick(commands::kick::KickArgs),
@@ -284,6 +285,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
             cli.globals.json,
         )),
         Command::Deliver(args) => commands::deliver::send(args, &cli.globals, words),
+        Command::Top(args) => commands::top::watch(args, &cli.globals, words),
         command @ (Command::Config(commands::config::ConfigCommand::Reload)
         | Command::Auth(_)
         | Command::Dict(_)
@@ -340,6 +342,7 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         Command::Password(command) => commands::password::run(context, command).await,
         Command::Invite(args) => commands::invite::run(context, args).await,
         Command::Activity(args) => commands::activity::run(context, args).await,
+        Command::Top(_) => commands::top::run(context).await,
         Command::Who(args) => commands::who::run(context, &args).await,
         Command::Auth(commands::auth::AuthCommand::Flush) => commands::auth::flush(context).await,
         Command::Dict(command) => commands::dict::run(context, command).await,

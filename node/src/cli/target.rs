@@ -95,6 +95,7 @@ impl Command {
             | Self::Dict(_)
             | Self::Deliver(_)
             | Self::Who(_)
+            | Self::Top(_)
             | Self::Activity(_)
             | Self::Kick(_)
             | Self::Check
@@ -117,7 +118,7 @@ impl Command {
     /// Whether the receiving node fans this command out to the site's other nodes.
     pub(crate) fn fans_out(&self) -> bool {
         match self {
-            Self::Who(_) | Self::Activity(_) | Self::Check | Self::Kick(_) => true,
+            Self::Who(_) | Self::Top(_) | Self::Activity(_) | Self::Check | Self::Kick(_) => true,
             Self::Replication(command) => {
                 use ReplicationCommand::{Conflicts, Home, Remove, Retry};
                 !matches!(command, Retry(_) | Conflicts(_) | Home(_) | Remove(_))

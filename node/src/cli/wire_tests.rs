@@ -14,6 +14,7 @@ use crate::admin::quota::{GetQuota, RecalcQuota};
 use crate::admin::rename::RenameAccount;
 use crate::admin::sessions::{KickUser, ListSessions};
 use crate::admin::sites::{DemoteSite, PauseReplication, RetryReplication, RoleChange};
+use crate::admin::top::ListBusiest;
 use crate::admin::undo::UndoRemovals;
 use crate::admin::{AccountOperation, ErrorKind, wire};
 use crate::cli::Cli;
@@ -83,6 +84,7 @@ fn site_operations_travel_as_their_commands() {
     check(wire::for_site(&CheckSite), "check --");
     check(wire::for_site(&GetClusterStatus), "cluster status --");
     check(wire::for_site(&ListSessions { pattern: None }), "who --");
+    check(wire::for_site(&ListBusiest), "top --");
     check(wire::for_site(&KickUser { user: text() }), "kick -- -x");
     check(wire::for_site(&PauseReplication { site: text() }), "replication pause -- -x");
     check(

@@ -39,6 +39,7 @@ pub mod search;
 pub mod sessions;
 pub mod sites;
 pub mod sync;
+pub mod top;
 pub mod undo;
 pub mod users;
 pub mod wire;

@@ -45,6 +45,7 @@ pub(crate) mod search;
 pub(crate) mod serve;
 pub(crate) mod sieve;
 pub(crate) mod stats;
+pub(crate) mod top;
 pub(crate) mod uid;
 pub(crate) mod uid_home;
 pub(crate) mod undelete_message;

@@ -74,7 +74,7 @@ impl SeriesValue {
 }
 
 /// Formats a number in the unit given by the suffix of the metric name.
-fn readable(number: f64, name: &str) -> String {
+pub(super) fn readable(number: f64, name: &str) -> String {
     let name = name.strip_suffix("_total").unwrap_or(name);
     if name.ends_with("_seconds") {
         let (scaled, unit) = match number {

@@ -27,6 +27,7 @@ use crate::admin::sites::{
     DemoteSite, GetReplicationStatus, NodePeers, PauseReplication, PromoteSite, ResumeReplication,
     RetryReplication, RoleChange,
 };
+use crate::admin::top::ListBusiest;
 use crate::admin::undo::UndoRemovals;
 use crate::admin::{AccountOperation as _, AdminError, SiteOperation as _};
 
@@ -69,6 +70,9 @@ fn site_routes() -> Vec<ApiRoute> {
         get("/sessions", "List the sessions on all nodes")
             .for_helpdesk()
             .handler(ListSessions::COMMAND, sessions),
+        get("/top", "Get the busiest and the stuck accounts")
+            .for_helpdesk()
+            .site(|NoParameters {}| ListBusiest),
         get("/holds", "List the legal holds").handler(ListHolds::COMMAND, holds),
         get("/accounts", "List the accounts").for_helpdesk().handler(ListAccounts::COMMAND, accounts),
     ]

@@ -25,6 +25,7 @@ const COMMANDS: &[&[&str]] = &[
     &["dict", "set"],
     &["dict", "unset"],
     &["who"],
+    &["top"],
     &["activity"],
     &["kick"],
     &["mailbox", "list"],

@@ -1,6 +1,6 @@
 //! `roost who`, `kick`, `auth test` and `stats`.
 
-use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 
 #[test]
 fn a_session_is_listed_and_can_be_ended() {
@@ -54,4 +54,25 @@ fn a_node_stops_cleanly_when_its_standard_input_closes() {
     assert_eq!(node.stop().code(), Some(0), "{}", node.log());
     assert!(node.log().contains("stopped"));
     node.roost(&["who"]).fails(75);
+}
+
+#[test]
+fn top_lists_the_accounts_by_their_use_and_the_queues_have_metrics() {
+    let node = Node::start();
+    for number in 0..10 {
+        assert!(node.deliver_to(ADA, &number.to_string()).starts_with("250 "));
+    }
+    assert!(node.deliver_to(GRACE, "one").starts_with("250 "));
+
+    let top = node.roost(&["top", "--json"]).json();
+    let of = |user: &str| top["accounts"].as_array().unwrap().iter().find(|one| one["user"] == user).unwrap();
+    assert!(of(ADA)["file_calls"].as_u64() > of(GRACE)["file_calls"].as_u64(), "{top}");
+    assert!(of(ADA)["seconds"].as_f64() > Some(0.0) && of(ADA)["memory_bytes"].as_u64() > Some(0), "{top}");
+    assert!(of(ADA)["stuck"].is_null(), "{top}");
+    assert!(node.roost(&["top"]).ok().contains(ADA), "without a terminal, it prints once");
+
+    let stats = node.roost(&["stats", "--json"]).json();
+    for metric in ["roost_queue_waiting", "roost_queue_wait_seconds"] {
+        assert!(stats["metrics"][metric]["queue=account"].is_number(), "{stats}");
+    }
 }

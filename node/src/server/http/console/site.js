@@ -1,4 +1,4 @@
-// The page of the site: its verdict, nodes and peers. An administrator can drain, pause and promote.
+// The page of the site: its verdict, nodes, peers and busiest accounts. An administrator can drain, pause and promote.
 
 /** @type {Record<string, [string, string]>} */
 const VERDICTS = { well: ["ok", "All is well"], degraded: ["warn", "Degraded"], failing: ["bad", "Failing"] };
@@ -20,8 +20,26 @@ async function sitePage(scope) {
     ...(isStandby ? [standbyPanel(cluster.site, isAdmin)] : []),
     nodesPanel(cluster, isAdmin),
     peersPanel(cluster.id, isAdmin),
+    busiestPanel(),
   ];
 }
+
+/** @type {() => HTMLElement} */
+const busiestPanel = () =>
+  panel("Busiest accounts", async () => {
+    const busiest = await call("GET", "/top");
+    const rows = busiest.accounts.map((/** @type {any} */ account) => [
+      named(account.user),
+      String(account.node),
+      `${account.seconds.toFixed(2)} s`,
+      account.file_calls.toLocaleString(),
+      size(account.memory_bytes),
+      account.stuck ? problem(`its home has not answered for ${account.stuck.seconds} s`) : "served",
+    ]);
+    const silent = busiest.unreachable.map((/** @type {number} */ node) => problem(`Node ${node} did not answer.`));
+    const headings = ["User", "Node", "Time", "File calls", "Memory", "State"];
+    return [...silent, table(headings, rows, "No account is open."), faint("Time and file calls are those of about the last minute.")];
+  });
 
 /** @type {(cluster: any, isAdmin: boolean) => HTMLElement} */
 const nodesPanel = (cluster, isAdmin) =>

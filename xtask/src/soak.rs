@@ -14,7 +14,8 @@ use crate::{ci, release, seeds};
 const MINUTES_MAX: u64 = 7 * 24 * 60;
 /// Name prefixes of the server tests that have a seed or a size, and of the switches from Dovecot. The other
 /// server tests do the same on every run.
-const VARYING: [&str; 14] = [
+const VARYING: [&str; 15] = [
+    "jepsen/suite::bystander::",
     "jepsen/suite::clients::",
     "jepsen/suite::kill::",
     "jepsen/suite::lock::",

@@ -137,6 +137,10 @@ pub struct Setup {
     pub mail: String,
     /// Keys of Roost's `[limits]`, as TOML lines.
     pub limits: String,
+    /// More keys of Roost's `[listen]`, as TOML lines.
+    pub listen: String,
+    /// More sections of Roost's configuration.
+    pub sections: String,
     /// Extra Dovecot settings, which override the generated ones.
     pub dovecot: String,
     /// A command that wraps the server's command line, such as `faketime`.
@@ -152,6 +156,8 @@ impl Setup {
             place: None,
             mail: Format::Maildir.keys(),
             limits: String::new(),
+            listen: String::new(),
+            sections: String::new(),
             dovecot: String::new(),
             wrapper: Vec::new(),
         }

@@ -34,9 +34,9 @@ pub(super) fn configure(server: &Server) -> anyhow::Result<()> {
          [mail]\nroot = \"{mail}\"\naccount_dir = \"{{domain}}/{{local}}\"\n{keys}\n\
          [listen]\nimap = [\"{imap}\"]\nimaps = [\"{imaps}\"]\npop3 = [\"{pop3}\"]\nlmtp = [\"{lmtp}\"]\n\
          managesieve = [\"{managesieve}\"]\nsasl = [\"unix:{dir}/sasl\"]\n\
-         admin_http = [\"{http}\"]\npeer = \"{peer}\"\n\n\
+         admin_http = [\"{http}\"]\npeer = \"{peer}\"\n{listen}\n\
          [auth]\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"{users}\"\n\n\
-         [cluster]\nsite = \"a\"\n[[cluster.member]]\nid = 1\npeer = \"{peer}\"\n\n[limits]\n{limits}",
+         [cluster]\nsite = \"a\"\n[[cluster.member]]\nid = 1\npeer = \"{peer}\"\n\n[limits]\n{limits}\n{sections}",
         mail = server.mail_root().display(),
         keys = server.setup().mail,
         imap = ports.imap,
@@ -48,6 +48,8 @@ pub(super) fn configure(server: &Server) -> anyhow::Result<()> {
         peer = ports.peer,
         users = users.display(),
         limits = server.setup().limits,
+        listen = server.setup().listen,
+        sections = server.setup().sections,
     );
     server.write("roost.toml", &config)?;
     Ok(())

@@ -1,6 +1,7 @@
 //! Test workloads. Each drives a server and checks or measures the result.
 
 pub mod bugs;
+pub mod bystander;
 pub mod garbage;
 pub mod kill;
 pub mod load;

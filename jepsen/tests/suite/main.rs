@@ -1,5 +1,6 @@
 //! Black-box tests of real `roost` processes, linked as one program.
 
+mod bystander;
 mod clients;
 mod garbage;
 mod hosts;

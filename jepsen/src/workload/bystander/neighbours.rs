@@ -1,0 +1,60 @@
+//! Other programs that connect, or accept a connection, and then say nothing.
+
+use std::net::TcpStream;
+
+use anyhow::ensure;
+use testkit::client::Wire;
+
+use super::{Addresses, Scene, TIMEOUT, VICTIM, command};
+use crate::server::{Setup, raise_file_limit, user};
+
+const FILES_MAX: usize = 800;
+
+pub(super) fn use_silent_servers(setup: &mut Setup, addresses: &Addresses) {
+    let Ok(silent) = addresses.silent.local_addr() else { return };
+    setup.sections = format!(
+        "[sieve]\nsubmission = \"{silent}\"\n[[events.webhook]]\nurl = \"http://{silent}/\"\nevents = [\"message_new\"]\n"
+    );
+}
+
+/// The webhook gets every bystander's message, and the MTA gets what one user redirects.
+pub(super) fn silent_servers(scene: &Scene) -> anyhow::Result<()> {
+    let server = scene.server;
+    let script = server.account_dir(VICTIM).join(".dovecot.sieve");
+    std::fs::create_dir_all(server.account_dir(VICTIM))?;
+    std::fs::write(&script, "redirect \"elsewhere@example.net\";")?;
+    server.chown(&server.account_dir(VICTIM))?;
+    server.chown(&script)?;
+
+    let mut deliveries = Vec::new();
+    for number in 0..scene.between(40, 60) {
+        let mut wire = Wire::connect(server.ports().lmtp, TIMEOUT)?;
+        let envelope =
+            format!("LHLO mta\r\nMAIL FROM:<sender@example.net>\r\nRCPT TO:<{}>\r\nDATA\r\n", user(VICTIM));
+        wire.send(envelope.as_bytes())?;
+        while !wire.line()?.starts_with(b"354") {}
+        wire.send(format!("Subject: {number}\r\n\r\ntext\r\n.\r\n").as_bytes())?;
+        deliveries.push(wire);
+    }
+
+    scene.wait_for_bystanders()?;
+    let scripts = command(server, &["sieve", "list", &user(VICTIM)])?;
+    ensure!(!scripts.stdout.is_empty(), "the server has not found the script: {scripts:?}");
+    Ok(())
+}
+
+pub(super) fn allow_few_files(setup: &mut Setup, _: &Addresses) {
+    setup.wrapper = vec!["prlimit".to_owned(), format!("--nofile={FILES_MAX}")];
+}
+
+/// One address opens as many connections to `admin_http` as the server has descriptors.
+pub(super) fn silent_monitors(scene: &Scene) -> anyhow::Result<()> {
+    raise_file_limit()?;
+    let address = scene.server.ports().admin_http;
+    let silent = (0..FILES_MAX + scene.between(0, 100)).map(|_| TcpStream::connect(address));
+    let _silent = silent.collect::<Result<Vec<_>, _>>()?;
+
+    scene.wait_for_bystanders()?;
+    ensure!(testkit::roost::is_ready(address), "a health check gets no answer");
+    Ok(())
+}

@@ -48,14 +48,15 @@ pub fn beside_a_node(builds: &Builds) -> Result<()> {
     run(Deployment::prepare(builds.previous, layout(&[3]), None, "")?, |deployment| {
         upgrade(&mut deployment.nodes[1..], builds)?;
         let new = &deployment.nodes[1];
-        for (user, node) in [(ADA, "a1"), (GRACE, "a2")] {
+        // The balancer relieves a node of its lowest buckets first. Grace's is in the highest third, so it can stay.
+        for (user, node) in [(GRACE, "a1"), (ADA, "a2")] {
             new.deliver(user, "one")?;
             eventually("the account moves", || new.json(&format!("cluster move {user} {node}")))?;
         }
 
         // The new site may still be balancing its buckets, and move the account away again.
         let has_passed_over = eventually("a backup is refused", || {
-            new.json(&format!("cluster move {ADA} a1"))?;
+            new.json(&format!("cluster move {GRACE} a1"))?;
             let backup = new.run("backup create -A", "")?;
             let has_passed_over = backup.status.success() && saved_users(new)? < 2;
             ensure!(

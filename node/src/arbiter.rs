@@ -44,7 +44,8 @@ pub(crate) async fn serve(config: Config, sockets: Sockets, hangup: Signal) -> R
         tracing::info!(protocol = %"admin_http", %address, "listening");
     }
 
-    let site = peer_listener::site(&tls, &config, handler).context("an arbiter needs other members")?;
+    let site = peer_listener::site(&tls, &config, handler, tokio::runtime::Handle::current())
+        .context("an arbiter needs other members")?;
     tokio::spawn(follow_site(config.clone(), tls, keys, Arc::clone(&site.peers), hangup));
     let options = join_site::locking_options(&config, &fs, 0, Some(site))?;
     let vote = async {

@@ -84,6 +84,8 @@ pub struct Replicator {
     pub has_strict_uids: bool,
     /// Runs the streams, which owners' threads start.
     pub(crate) runtime: Handle,
+    /// The threads that do no work for accounts.
+    control: Handle,
     is_started: AtomicBool,
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     /// Counts the messages that no peer confirmed in time.
@@ -123,6 +125,8 @@ pub struct PeerSite {
     pub(crate) configured_nodes: Mutex<Vec<Channel>>,
     /// Time of the last heartbeat reply in milliseconds since this node started, or 0 if there was none.
     pub(crate) last_reply_ms: AtomicU64,
+    /// When the last pulse was sent, on the same scale, or 0 if it got no reply.
+    pub(crate) last_pulse_ms: AtomicU64,
     /// The sites that the peer reaches directly, one bit per slot.
     pub(crate) reaches: AtomicU16,
     /// Signalled when the peer calls while it is marked down, to trigger a heartbeat at once.
@@ -168,6 +172,7 @@ impl Replicator {
         fs: &Arc<dyn Fs>,
         tls: &NodeTls,
         metrics: &ReplicationMetrics,
+        control: Handle,
     ) -> Result<Arc<Self>> {
         let own = SiteHeartbeat {
             site: config.cluster.site.clone(),
@@ -191,6 +196,7 @@ impl Replicator {
             has_strict_uids: config.replication.strict_uids,
             modes: AckModes::new(&config.replication.accounts.0),
             runtime: Handle::try_current()?,
+            control,
             is_started: AtomicBool::new(false),
             host: OnceLock::new(),
             unconfirmed: metrics.unconfirmed.clone(),
@@ -251,6 +257,7 @@ impl Replicator {
             nodes: Channels::new(self.tls.clone(), &site.name, []),
             configured_nodes: Mutex::default(),
             last_reply_ms: AtomicU64::new(0),
+            last_pulse_ms: AtomicU64::new(0),
             reaches: AtomicU16::new(0),
             called: Notify::new(),
             exchange: CatalogExchange::default(),
@@ -510,6 +517,7 @@ impl Replicator {
             let mut ended = ended.clone();
             let mut removed = peer.removed.subscribe();
             let host = Arc::clone(&host);
+            self.control.spawn(Arc::clone(&peer).keep_pulse(Arc::clone(&replicator), ended.clone()));
             tokio::spawn(Arc::clone(&peer).watch_lag(Arc::clone(&replicator), ended.clone()));
             tokio::spawn(async move {
                 tokio::select! {
@@ -567,6 +575,10 @@ impl PeerSite {
     /// A new channel to whichever node answers first.
     pub(crate) fn dial(&self) -> Channel {
         rpc::peer::site_channel(self.tls.clone(), &self.name, self.addresses.lock().clone())
+    }
+
+    pub(crate) fn dial_control(&self) -> Channel {
+        rpc::peer::site_control_channel(self.tls.clone(), &self.name, self.addresses.lock().clone())
     }
 
     /// The present connection stays until it fails.

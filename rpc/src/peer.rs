@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -22,6 +23,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -34,7 +36,7 @@ use crate::enrolment::EnrolmentStream;
 use crate::read_ahead::ReadAhead;
 use crate::revocation::RevocableStream;
 use crate::tls::{
-    ALPN, EDGE_ALPN, ENROLMENT_ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name,
+    ALPN, CONTROL_ALPN, EDGE_ALPN, ENROLMENT_ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name,
 };
 use crate::{PeerIdentity, tunnel};
 
@@ -113,6 +115,7 @@ pub struct PeerStream {
     stream: RevocableStream<tokio_rustls::server::TlsStream<ReadAhead<TcpStream>>>,
     identity: PeerIdentity,
     wants_passage: bool,
+    is_control: bool,
 }
 
 impl PeerStream {
@@ -123,6 +126,21 @@ impl PeerStream {
     /// True if the peer wants a tunnel to another node ([`tunnel::serve_tunnel`]) instead of making calls.
     pub fn wants_tunnel(&self) -> bool {
         self.wants_passage
+    }
+
+    /// True if the peer uses this connection only for leases or heartbeats.
+    pub fn is_control(&self) -> bool {
+        self.is_control
+    }
+
+    /// Lets another runtime watch the socket, so that input is noticed while the accepting one is busy.
+    pub fn move_to(&mut self, runtime: &Handle) -> io::Result<()> {
+        let socket = &mut self.stream.stream.get_mut().0.stream;
+        let copy = socket.as_fd().try_clone_to_owned()?;
+
+        let _entered = runtime.enter();
+        *socket = TcpStream::from_std(copy.into())?;
+        Ok(())
     }
 }
 
@@ -139,8 +157,10 @@ pub fn accept(tls: &NodeTls, stream: TcpStream) -> BoxFuture<'_, Result<Incoming
         // Frames are written whole, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let acceptor = tls.acceptor();
+        let mut is_control = false;
         let handshake = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
+            is_control = start.client_hello().alpn().into_iter().flatten().any(|name| name == CONTROL_ALPN);
             let enrols = start.client_hello().alpn().into_iter().flatten().eq([ENROLMENT_ALPN]);
             let config = if enrols { tls.enrolment_config() } else { Arc::clone(acceptor.with.config()) };
             start.into_stream(config).await
@@ -171,7 +191,7 @@ pub fn accept(tls: &NodeTls, stream: TcpStream) -> BoxFuture<'_, Result<Incoming
 
         let certificate = certificate.clone();
         let stream = RevocableStream::new(stream, &certificate, acceptor.watch.clone());
-        Ok(Incoming::Peer(PeerStream { stream, identity, wants_passage }))
+        Ok(Incoming::Peer(PeerStream { stream, identity, wants_passage, is_control }))
     })
 }
 
@@ -409,6 +429,15 @@ impl Channels {
 
 /// A channel to whichever node of another site answers first. The addresses are tried in order.
 pub fn site_channel(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel {
+    site_channel_for(ALPN, tls, site, addresses)
+}
+
+/// Like [`site_channel`], only for heartbeats. The other node answers them on threads that do no other work.
+pub fn site_control_channel(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel {
+    site_channel_for(CONTROL_ALPN, tls, site, addresses)
+}
+
+fn site_channel_for(alpn: &'static [u8], tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel {
     let site: Arc<str> = site.into();
     let addresses: Arc<[String]> = addresses.into();
     let dial = move |_: Uri| {
@@ -416,7 +445,7 @@ pub fn site_channel(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel
         let site = Arc::clone(&site);
         let addresses = Arc::clone(&addresses);
         async move {
-            let connector = tls.connector_to_site(&site).map_err(io::Error::other)?;
+            let connector = tls.connector_to_site(&site, alpn).map_err(io::Error::other)?;
             dial_first(&Arc::new(connector), &addresses).await
         }
     };

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 const READ_BYTES: usize = 128 << 10;
 
 pub(crate) struct ReadAhead<S> {
-    stream: S,
+    pub(crate) stream: S,
     unread: Bytes,
     /// True if the last direct read filled the caller's buffer, and the socket has not run empty since.
     is_busy: bool,

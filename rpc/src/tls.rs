@@ -35,6 +35,8 @@ use crate::revocation::RevocationWatch;
 
 /// The ALPN protocol for calls between nodes.
 pub const ALPN: &[u8] = b"roost/1";
+/// Offered beside [`ALPN`] by a connection for leases or heartbeats. No server selects it, so it suits every release.
+pub(crate) const CONTROL_ALPN: &[u8] = b"roost-control/1";
 /// The ALPN protocol for requesting a tunnel to another node ([`crate::tunnel`]).
 pub(crate) const TUNNEL_ALPN: &[u8] = b"roost-passage/1";
 /// The only ALPN protocol that an edge may use.
@@ -209,7 +211,7 @@ impl NodeTls {
         &self,
         voter: PeerIdentity,
     ) -> Result<Handshaker<TlsConnector>, TlsError> {
-        self.connector_to(ExpectedPeer::Voter(voter), ALPN)
+        self.connector_to(ExpectedPeer::Voter(voter), CONTROL_ALPN)
     }
 
     /// A connector with the current configuration that accepts only `peer`.
@@ -218,8 +220,12 @@ impl NodeTls {
     }
 
     /// A connector that accepts any node of `site`.
-    pub fn connector_to_site(&self, site: &str) -> Result<Handshaker<TlsConnector>, TlsError> {
-        self.connector_to(ExpectedPeer::AnyOf(site.to_owned()), ALPN)
+    pub(crate) fn connector_to_site(
+        &self,
+        site: &str,
+        alpn: &[u8],
+    ) -> Result<Handshaker<TlsConnector>, TlsError> {
+        self.connector_to(ExpectedPeer::AnyOf(site.to_owned()), alpn)
     }
 
     /// Like `connector`, with an explicit ALPN protocol.
@@ -283,6 +289,9 @@ impl NodeTlsState {
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
             .map_err(TlsError::Key)?;
         config.alpn_protocols = vec![alpn.to_vec()];
+        if alpn == CONTROL_ALPN {
+            config.alpn_protocols.push(ALPN.to_vec());
+        }
         Ok(TlsConnector::from(Arc::new(config)))
     }
 }

@@ -12,6 +12,7 @@ use config::Config;
 use locking::{Locking, NodeStatus, Role, SitePeers};
 use nfs_compat::Fs;
 use rpc::tls::NodeTls;
+use tokio::runtime::Handle;
 
 use super::same_tree::{TreeCheck, TreeVerdict};
 use crate::volume::claim::{self, Claim, HeldClaim, TreeRefused};
@@ -28,6 +29,8 @@ pub(super) struct JoiningNode<'a> {
     pub(super) fs: &'a Arc<dyn Fs>,
     pub(super) tls: &'a NodeTls,
     pub(super) tree: &'a TreeCheck,
+    /// Runs the coordination service.
+    pub(super) control: Handle,
 }
 
 impl JoiningNode<'_> {
@@ -44,7 +47,8 @@ impl JoiningNode<'_> {
         }
 
         let options = locking_options(config, self.fs, floor, peers)?;
-        let locking = Locking::start(options).await.context("the coordination service cannot start")?;
+        let started = self.control.spawn(Locking::start(options)).await?;
+        let locking = started.context("the coordination service cannot start")?;
         let claimed = async {
             if is_cluster {
                 self.confirm_tree(&locking).await?;

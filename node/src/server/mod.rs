@@ -10,6 +10,7 @@
 pub mod admin;
 pub mod backup_options;
 pub mod cluster_log;
+mod control;
 pub mod databases;
 pub mod edge_service;
 mod enrolment;
@@ -158,7 +159,9 @@ pub enum Ownership {
 impl Ownership {
     fn site(&self, tls: &NodeTls, config: &Config, handlers: &PeerHandlers) -> Option<locking::SitePeers> {
         match self {
-            Self::OfMembers => peer_listener::site(tls, config, Arc::clone(&handlers.coordination)),
+            Self::OfMembers => {
+                peer_listener::site(tls, config, Arc::clone(&handlers.coordination), handlers.control.clone())
+            }
             Self::Supplied(_) => None,
         }
     }
@@ -241,14 +244,16 @@ impl Node {
         )?;
         // The peer listener must be up before the coordination service starts, because that needs an
         // election.
-        let replicator = Replicator::new(&config, &disk, &node_tls, &metrics.sites)?;
-        let handlers = PeerHandlers::new(runner, TreeCheck::new(&disk, &config.mail.root));
+        let control = control::start()?;
+        let replicator = Replicator::new(&config, &disk, &node_tls, &metrics.sites, control.clone())?;
+        let handlers = PeerHandlers::new(runner, TreeCheck::new(&disk, &config.mail.root), control.clone());
         let channels = peer_listener::channels(node_tls.clone(), &config);
         let peers =
             peers.map(|socket| handlers.serve(socket, &config, (&node_tls, &channels), &metrics, &ended));
         let (peer_address, peers) = peers.transpose()?.unzip();
 
-        let joining = JoiningNode { config: &config, fs: &own, tls: &node_tls, tree: &handlers.tree };
+        let joining =
+            JoiningNode { config: &config, fs: &own, tls: &node_tls, tree: &handlers.tree, control };
         let (locking, claim) = joining.join(ownership.site(&node_tls, &config, &handlers)).await?;
         replicator.load_refill_state()?;
 

@@ -23,6 +23,7 @@ use rpc::pki::{self, CertificateAndKey};
 use rpc::tls::{NodeTls, Pems};
 use rpc::{PeerIdentity, tunnel};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -151,10 +152,12 @@ pub struct PeerHandlers {
     pub coordination: Arc<locking::PeerHandler>,
     pub replication: Arc<replication::receive::ReplicationHandler>,
     pub tree: Arc<TreeCheck>,
+    /// Serves the connections for leases and heartbeats.
+    pub(super) control: Handle,
 }
 
 impl PeerHandlers {
-    pub fn new(runner: &'static dyn CommandRunner, tree: TreeCheck) -> Self {
+    pub fn new(runner: &'static dyn CommandRunner, tree: TreeCheck, control: Handle) -> Self {
         let admin = Arc::new(ForwardedCommandHandler::new(runner));
         Self {
             relay: Arc::default(),
@@ -164,6 +167,7 @@ impl PeerHandlers {
             coordination: Arc::default(),
             replication: Arc::default(),
             tree: Arc::new(tree),
+            control,
         }
     }
 
@@ -197,6 +201,7 @@ impl PeerHandlers {
             edges: Arc::clone(&self.edges),
             enrolment: Arc::clone(&self.enrolment),
             enrolling: Arc::new(Semaphore::new(ENROLLING_MAX)),
+            control: self.control.clone(),
             refused: Arc::default(),
         };
         Ok((address, spawn(listener, handshakes, routes, ended)))
@@ -222,6 +227,7 @@ pub(crate) fn serve_votes(
         edges: Arc::default(),
         enrolment: Arc::default(),
         enrolling: Arc::new(Semaphore::new(0)),
+        control: Handle::current(),
         refused: Arc::default(),
     };
     spawn(listener, handshakes, Routes::new(grpc::service(site, config.node.id, handler)), ended);
@@ -243,11 +249,12 @@ fn spawn(
 }
 
 /// The coordination service's view of the other nodes, or `None` for a single node. It has its own channels,
-/// so that mail traffic never delays an election.
+/// which run on `control`, so that mail traffic never delays an election.
 pub fn site(
     tls: &NodeTls,
     config: &Config,
     handler: Arc<locking::PeerHandler>,
+    control: Handle,
 ) -> Option<locking::SitePeers> {
     if !config.is_cluster() {
         return None;
@@ -258,6 +265,7 @@ pub fn site(
     others.remove(&config.node.id);
     let channels = Channels::new(tls.clone(), &config.cluster.site, others.clone()).admitting_arbiters();
     let dial = move |node: u8, address: &str| {
+        let _entered = control.enter();
         channels.set_address(node, address.to_owned());
         channels.to(node).ok_or_else(|| unknown_node(node))
     };
@@ -312,36 +320,39 @@ async fn serve(
     routes: Routes,
     ended: watch::Receiver<bool>,
 ) -> Result<()> {
-    let (sender, connections) = mpsc::channel(WAITING_MAX);
-    let mut accepting_ended = ended.clone();
-    let accepting = async {
-        tokio::select! {
-            () = accept(&listener, &handshakes, &sender) => {}
-            _ = accepting_ended.wait_for(|ended| *ended) => {}
-        }
-    };
-
-    let mut serving_ended = ended;
-    let shutdown = async move {
+    let end = || {
+        let mut ended = ended.clone();
         // A dropped sender also means that the node has stopped.
-        let _ = serving_ended.wait_for(|ended| *ended).await;
+        Box::pin(async move { _ = ended.wait_for(|ended| *ended).await })
     };
+    let (calls, call_connections) = mpsc::channel(WAITING_MAX);
+    let (control, control_connections) = mpsc::channel(WAITING_MAX);
+    let servers = Servers { calls, control };
 
     tokio::select! {
-        served = peer::serve(routes, connections, Box::pin(shutdown)) => served?,
-        () = accepting => {}
+        served = handshakes.control.spawn(peer::serve(routes.clone(), control_connections, end())) => served??,
+        served = peer::serve(routes, call_connections, end()) => served?,
+        () = accept(&listener, &handshakes, &servers) => {}
+        () = end() => {}
     }
     Ok(())
 }
 
-async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, sender: &mpsc::Sender<PeerStream>) {
+/// Where authenticated connections go. Sending fails only if the node has stopped.
+#[derive(Clone)]
+struct Servers {
+    calls: mpsc::Sender<PeerStream>,
+    control: mpsc::Sender<PeerStream>,
+}
+
+async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, servers: &Servers) {
     let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
                 let handshakes = handshakes.clone();
-                let sender = sender.clone();
+                let servers = servers.clone();
                 tokio::spawn(async move {
                     let shaken = handshakes.handshake(stream).await;
                     drop(permit);
@@ -353,8 +364,13 @@ async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, sender: &mpsc
                             }
                         }
                         Some(stream) if stream.wants_tunnel() => handshakes.serve_tunnel(stream).await,
-                        // Sending fails only if the node has stopped.
-                        Some(stream) => _ = sender.send(stream).await,
+                        Some(mut stream) => {
+                            // The move fails without a free descriptor. The connection is then served here.
+                            let has_moved =
+                                stream.is_control() && stream.move_to(&handshakes.control).is_ok();
+                            let server = if has_moved { servers.control } else { servers.calls };
+                            let _ = server.send(stream).await;
+                        }
                         None => {}
                     }
                 });
@@ -373,6 +389,7 @@ struct PeerAcceptor {
     edges: Arc<OnceLock<EdgeService>>,
     enrolment: Arc<OnceLock<EnrolmentService>>,
     enrolling: Arc<Semaphore>,
+    control: Handle,
     tls: NodeTls,
     channels: Channels,
     metrics: Arc<Metrics>,

@@ -160,7 +160,9 @@ fn ensure_others_stopped(
     let others: Vec<u8> =
         config.cluster.member.0.iter().map(|member| member.id).filter(|id| *id != config.node.id).collect();
     let answering = runtime.block_on(async {
-        let Some(site) = peer_listener::site(tls, config, Arc::default()) else { return Vec::new() };
+        let Some(site) = peer_listener::site(tls, config, Arc::default(), runtime.handle().clone()) else {
+            return Vec::new();
+        };
         founding.reachable_nodes(&site.peers, &others).await
     });
 

@@ -269,7 +269,17 @@ impl InProcessNode {
 }
 
 pub(crate) fn configuration(ca: &CertificateAndKey, id: u8, at: &Path) -> Config {
-    let issued = pki::issue(ca, &PeerIdentity { site: "a".into(), node: id }, &[]).unwrap();
+    configuration_in("a", "", ca, id, at)
+}
+
+pub(crate) fn configuration_in(
+    site: &str,
+    sections: &str,
+    ca: &CertificateAndKey,
+    id: u8,
+    at: &Path,
+) -> Config {
+    let issued = pki::issue(ca, &PeerIdentity { site: site.into(), node: id }, &[]).unwrap();
     for (name, text) in
         [("ca.pem", &ca.certificate), ("node.pem", &issued.certificate), ("node.key", &issued.key)]
     {
@@ -279,10 +289,10 @@ pub(crate) fn configuration(ca: &CertificateAndKey, id: u8, at: &Path) -> Config
         [EVE, ADA, BOB].iter().map(|user| format!("{user}:{{PLAIN}}secret::::::\n")).collect();
     std::fs::write(at.join("users"), users).unwrap();
     let text = format!(
-        "[node]\nid = {id}\nname = \"a{id}\"\nstate_dir = \"state\"\nadmin_socket = \"admin\"\n[mail]\nroot = \"mail\"\n\
+        "[node]\nid = {id}\nname = \"{site}{id}\"\nstate_dir = \"state\"\nadmin_socket = \"admin\"\n[mail]\nroot = \"mail\"\n\
          format = \"maildir\"\n[listen]\nimap = [\"127.0.0.1:0\"]\npop3 = [\"127.0.0.1:0\"]\nmanagesieve = [\"127.0.0.1:0\"]\nlmtp = [\"127.0.0.1:0\"]\n\
          peer = \"127.0.0.1:0\"\n[auth]\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n[cluster]\n\
-         site = \"a\"\n[cluster.tls]\nca = \"ca.pem\"\ncertificate = \"node.pem\"\nkey = \"node.key\"\n"
+         site = \"{site}\"\n[cluster.tls]\nca = \"ca.pem\"\ncertificate = \"node.pem\"\nkey = \"node.key\"\n{sections}"
     );
     config::load(&text, &at.join("roost.toml")).unwrap_or_else(|errors| panic!("{errors:?}"))
 }

@@ -7,6 +7,7 @@
 //! - A peer that becomes reachable is detected within [`HEARTBEAT_INTERVAL`], however long the outage was. It is
 //!   detected at once if it calls this node.
 //! - A connection is replaced if its heartbeat stays unanswered while one on a new connection succeeds.
+//! - A peer that is only [busy](super::pulse) stays up.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,8 +20,8 @@ use tokio::time::MissedTickBehavior;
 use crate::replicator::{PAUSED, PeerSite, Replicator};
 use crate::time;
 
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection is replaced if it is silent for this long while a new one gets a reply.
 const REPLACE_AFTER: Duration = Duration::from_millis(1400);
 /// A warning is logged if a peer's clock is further ahead than this.
@@ -127,6 +128,7 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
                     peer.switch_channel(channel);
                     in_flight.clear();
                 }
+                _ if up && peer.is_busy(replicator.now_ms()) => in_flight.clear(),
                 _ => peer.mark_down(why),
             },
         }

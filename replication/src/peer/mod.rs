@@ -8,4 +8,5 @@ pub(crate) mod heartbeat;
 mod lag;
 pub(crate) mod list;
 pub(crate) mod policy;
+mod pulse;
 pub(crate) mod restart_check;

@@ -5,6 +5,7 @@
 //! - The pools replace stuck threads, so the other accounts keep all of theirs.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use store::volume_io::NotRun;
@@ -40,6 +41,14 @@ impl Account {
         self.shared.threads.run_for(&self.load, kind, work).await
     }
 
+    /// Fails if the home hangs. Call this before work that cannot be abandoned, and that other accounts wait for.
+    pub async fn check_home_answers(&self) -> Result<(), NotRun> {
+        let fs = Arc::clone(&self.fs);
+        let home = self.home().to_owned();
+        // An error is an answer too.
+        self.run_io(IoKind::Site, move || drop(fs.fresh_dir_metadata(&home))).await
+    }
+
     /// Why the account starts no work now.
     pub(super) fn obstacle(&self) -> Option<NotRun> {
         if self.shared.monitor.is_suspended() {
@@ -63,7 +72,7 @@ impl Registry {
     pub(super) fn watch_file_calls(&self) {
         let mut stuck_threads = 0;
         for HomeLoad { account, user, home, load } in
-            self.shared.directory.loads.select(|load| load.running() > 0)
+            self.shared.directory.loads.select(AccountLoad::has_pending_call)
         {
             let was_stuck = load.is_stuck();
             // The queue is emptied first, so that only the requests that have started have an unknown outcome.

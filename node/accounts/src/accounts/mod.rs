@@ -257,14 +257,15 @@ impl Account {
         let generation = registry.shared.directory.catalog.read().entry(key).applied;
         let id = replication::host::GenerationId { account: model::user::account_id(key), generation };
         let rollback_check = rollback_check::RollbackCheck::new(&registry.shared, id, user, &location);
-        let load = registry.shared.directory.loads.of(id.account, user, &location.home);
+        let fs = registry.shared.directory.account_fs(id.account, user, &location.home);
+        let load = Arc::clone(&fs.load);
         Arc::new_cyclic(|this| Self {
             id: id.account,
             key: key.clone(),
             generation: AtomicU64::new(generation),
             user: user.to_owned(),
             location,
-            fs: registry.shared.directory.owners.fs_of(id.account),
+            fs: Arc::new(fs),
             has_default_home: AtomicBool::new(false),
             may_adopt: AtomicBool::new(false),
             slot: Mutex::default(),

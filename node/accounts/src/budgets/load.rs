@@ -1,7 +1,8 @@
 //! What one account takes of the node's threads, and whether its home still answers.
 //!
 //! A thread that works for an account says so with [`AccountLoad::enter`]. The file system layer then reports each of
-//! that thread's calls with [`FileCall::begin`].
+//! that thread's calls with [`FileCall::begin`]. Any other thread is charged for the calls that it makes through the
+//! account's own file system.
 //!
 //! Invariants:
 //! - An account is stuck from the moment that one call has lasted [`STUCK_S`] seconds until that call returns. A long job
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, SetOnce};
 
 use crate::time;
 
@@ -28,6 +29,7 @@ const RECENT: Duration = Duration::from_secs(60);
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<AccountLoad>>> = const { RefCell::new(None) };
+    static ALARM: RefCell<Option<StuckAlarm>> = const { RefCell::new(None) };
 }
 
 pub struct AccountLoad {
@@ -53,9 +55,10 @@ pub struct RecentUsage {
     pub file_calls: f64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct PendingCall {
     number: u64,
+    alarm: Option<StuckAlarm>,
     pub operation: &'static str,
     pub seconds: u32,
 }
@@ -76,6 +79,11 @@ impl AccountLoad {
         RunningJob { load: Arc::clone(self), outer: CURRENT.replace(Some(Arc::clone(self))) }
     }
 
+    /// The account for which the calling thread works.
+    pub fn current() -> Option<Arc<Self>> {
+        CURRENT.try_with(|current| current.borrow().clone()).ok()?
+    }
+
     /// Waits until the account may take another thread.
     pub async fn take_thread(self: &Arc<Self>) -> ThreadShare {
         // The semaphore is never closed.
@@ -93,6 +101,10 @@ impl AccountLoad {
             call.seconds += 1;
         }
 
+        for alarm in state.stuck_calls().filter_map(|call| call.alarm.as_ref()) {
+            alarm.raise();
+        }
+
         let stuck = state.stuck_calls().count();
         drop(state);
         if stuck > 0 {
@@ -101,9 +113,13 @@ impl AccountLoad {
         stuck
     }
 
+    pub fn has_pending_call(&self) -> bool {
+        !self.state.lock().pending.is_empty()
+    }
+
     /// The oldest call that is stuck.
     pub fn stuck_call(&self) -> Option<PendingCall> {
-        self.state.lock().stuck_calls().next().copied()
+        self.state.lock().stuck_calls().next().cloned()
     }
 
     pub fn is_stuck(&self) -> bool {
@@ -183,6 +199,41 @@ impl Drop for RunningJob {
     }
 }
 
+/// Ends the wait for a job that has met a stuck account. It serves jobs that do not name their account in advance.
+#[derive(Clone, Debug, Default)]
+pub struct StuckAlarm(Arc<SetOnce<()>>);
+
+impl StuckAlarm {
+    /// Runs the job on the calling thread. It has no result if the alarm was raised.
+    pub fn watch<T>(self, work: impl FnOnce() -> T) -> Option<T> {
+        struct Disarm;
+        impl Drop for Disarm {
+            fn drop(&mut self) {
+                ALARM.set(None);
+            }
+        }
+
+        ALARM.set(Some(self.clone()));
+        let _disarm = Disarm;
+        let result = work();
+        (!self.0.initialized()).then_some(result)
+    }
+
+    /// The alarm of the calling thread's job.
+    pub fn current() -> Option<Self> {
+        ALARM.try_with(|alarm| alarm.borrow().clone()).ok()?
+    }
+
+    pub fn raise(&self) {
+        // It may have been raised before.
+        let _ = self.0.set(());
+    }
+
+    pub async fn wait(&self) {
+        self.0.wait().await;
+    }
+}
+
 /// A call to the file system, which lasts until this is dropped.
 pub struct FileCall {
     load: Arc<AccountLoad>,
@@ -192,15 +243,18 @@ pub struct FileCall {
 impl FileCall {
     /// Returns `None` on a thread that works for no account.
     pub fn begin(operation: &'static str) -> Option<Self> {
-        let load = CURRENT.try_with(|current| current.borrow().clone()).ok()??;
+        AccountLoad::current().map(|load| Self::begin_for(load, operation))
+    }
+
+    pub fn begin_for(load: Arc<AccountLoad>, operation: &'static str) -> Self {
         let mut state = load.state.lock();
         state.usage.file_calls += 1.0;
         state.calls_begun += 1;
 
         let number = state.calls_begun;
-        state.pending.push(PendingCall { number, operation, seconds: 0 });
+        state.pending.push(PendingCall { number, alarm: StuckAlarm::current(), operation, seconds: 0 });
         drop(state);
-        Some(Self { load, number })
+        Self { load, number }
     }
 }
 

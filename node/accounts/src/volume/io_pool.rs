@@ -6,7 +6,8 @@
 //! - No work is submitted while the volume is suspended. Callers that can retry get an error instead of
 //!   waiting.
 //! - A pool with [`WAITING_MAX`] jobs in its queue refuses further ones.
-//! - A job that reads a home comes through [`IoPool::run_for`], so that a home that hangs holds few threads.
+//! - A client's job in a home comes through [`IoPool::run_for`], so that a home that hangs holds few threads. The wait for
+//!   any other job that may be abandoned ends when it meets a stuck account.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use store::volume_io::NotRun;
 
-use crate::budgets::load::AccountLoad;
+use crate::budgets::load::{AccountLoad, StuckAlarm};
 use crate::pool::{Pool, Priority, Urgency};
 use crate::volume::monitor::VolumeMonitor;
 
@@ -150,9 +151,13 @@ impl IoPool {
         if self.monitor.is_suspended() {
             return Err(NotRun::Suspended);
         }
+
+        let alarm = StuckAlarm::default();
+        let armed = alarm.clone();
         tokio::select! {
             biased;
-            done = submit(threads, work) => done,
+            done = submit(threads, move || armed.watch(work)) => done?.ok_or(NotRun::Stuck),
+            () = alarm.wait() => Err(NotRun::Stuck),
             () = self.monitor.wait_suspended() => Err(NotRun::Suspended),
         }
     }

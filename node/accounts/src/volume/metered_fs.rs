@@ -5,13 +5,14 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use nfs_compat::{DirEntry, File, Fs, Metadata, Result, Space};
 use tokio::runtime::Handle;
 
-use crate::budgets::load::FileCall;
+use super::closer::Closer;
+use crate::budgets::load::{AccountLoad, FileCall};
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 
@@ -21,32 +22,24 @@ pub struct MeteredFs {
     /// The value of the `volume` label.
     volume: &'static str,
     metrics: Arc<Metrics>,
-    closer: Closer,
-}
-
-/// Sends files to a thread that closes them, for callers that must not block.
-type Closer = mpsc::Sender<Box<dyn File>>;
-
-fn start_closer(volume: &str) -> io::Result<Closer> {
-    let (closer, files) = mpsc::channel();
-    let close = move || {
-        for file in files {
-            drop(file);
-        }
-    };
-    std::thread::Builder::new().name(format!("close-{volume}")).spawn(close)?;
-    Ok(closer)
+    closer: Arc<Closer>,
 }
 
 impl MeteredFs {
     pub fn new(fs: Arc<dyn Fs>, volume: &'static str, metrics: Arc<Metrics>) -> io::Result<Self> {
-        Ok(Self { fs, volume, metrics, closer: start_closer(volume)? })
+        Ok(Self { fs, volume, metrics, closer: Closer::start()? })
     }
 
     fn file(&self, file: Box<dyn File>) -> Box<dyn File> {
         let metrics = Arc::clone(&self.metrics);
         let closer = self.closer.clone();
-        Box::new(MeteredFile { file: Some(file), volume: self.volume, metrics, closer })
+        Box::new(MeteredFile {
+            file: Some(file),
+            volume: self.volume,
+            metrics,
+            closer,
+            account: AccountLoad::current(),
+        })
     }
 
     fn count(&self, operation: &'static str) -> Option<FileCall> {
@@ -164,7 +157,9 @@ struct MeteredFile {
     file: Option<Box<dyn File>>,
     volume: &'static str,
     metrics: Arc<Metrics>,
-    closer: Closer,
+    closer: Arc<Closer>,
+    /// The account for which the file was opened.
+    account: Option<Arc<AccountLoad>>,
 }
 
 impl MeteredFile {
@@ -174,7 +169,12 @@ impl MeteredFile {
 
     fn count(&self, operation: &'static str) -> Option<FileCall> {
         self.metrics.fs(self.volume, operation, None);
-        FileCall::begin(operation)
+        self.begin(operation)
+    }
+
+    fn begin(&self, operation: &'static str) -> Option<FileCall> {
+        let account = AccountLoad::current().or_else(|| self.account.clone())?;
+        Some(FileCall::begin_for(account, operation))
     }
 }
 
@@ -182,11 +182,10 @@ impl Drop for MeteredFile {
     fn drop(&mut self) {
         let Some(file) = self.file.take() else { return };
         if Handle::try_current().is_ok() {
-            // The closer thread is gone only if the process is exiting.
-            let _ = self.closer.send(file);
+            self.closer.close(file, self.account.take());
         } else {
             // Owner and reader threads are outside the runtime and close their files directly.
-            let _call = FileCall::begin("close");
+            let _call = self.begin("close");
             drop(file);
         }
     }
@@ -212,7 +211,7 @@ impl File for MeteredFile {
     }
 
     fn sync(&self) -> Result<()> {
-        let _call = FileCall::begin("sync");
+        let _call = self.begin("sync");
         let start = time::now();
         let synced = self.file().sync();
         self.metrics.fs(self.volume, "sync", Some(start.elapsed()));

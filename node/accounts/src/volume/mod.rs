@@ -4,8 +4,10 @@
 //! A service that is recreated after losing its `state_dir` takes a higher incarnation than any before. File
 //! names derived from its epochs therefore cannot collide with existing ones (L-FN1).
 
+pub mod account_fs;
 pub mod ballast;
 pub mod claim;
+mod closer;
 pub mod io_pool;
 pub mod metered_fs;
 pub mod monitor;

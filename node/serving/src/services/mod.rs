@@ -241,7 +241,8 @@ pub const RENAMED: &str = "this account has another name now: log in again";
 impl Services {
     /// The file system for a user's home and store.
     pub fn fs_of(&self, record: &UserRecord) -> Arc<dyn nfs_compat::Fs> {
-        self.directory.owners.fs_of(account_id(&record.account))
+        let home = self.homes.home(record).unwrap_or_default();
+        Arc::new(self.directory.account_fs(account_id(&record.account), record.user.as_str(), &home))
     }
 
     /// Returns the registry entry of a user's account without opening the account.

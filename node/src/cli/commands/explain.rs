@@ -57,7 +57,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, A
     let witnessed = witness.map(|witness| witness.witnessed.lsn);
     let takeovers = running.services.registry.takeovers(id);
 
-    let fs = running.services.directory.owners.fs_of(id);
+    let fs = running.services.fs_of(&record);
     let home = directory.clone();
     let files = running.services.threads.run_command(move || files(&*fs, &home)).await??;
 

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::directory::AccountDirectory;
 use crate::budgets::load::AccountLoad;
+use crate::volume::account_fs::AccountFs;
 
 /// An entry lasts for as long as its load is in use.
 #[derive(Default)]
@@ -60,6 +61,14 @@ impl HomeLoads {
 }
 
 impl AccountDirectory {
+    pub fn account_fs(&self, account: AccountId, user: &str, home: &Path) -> AccountFs {
+        AccountFs {
+            fs: self.owners.fs_of(account),
+            load: self.loads.of(account, user, home),
+            home: home.to_owned(),
+        }
+    }
+
     /// The load for work in the home that the catalog has for the account.
     pub fn load_of(&self, entry: &Entry) -> Arc<AccountLoad> {
         let recorded = entry.stored().map(|placement| self.absolute(&placement.home));

@@ -105,6 +105,7 @@ impl Services {
             if account.home() != location.home {
                 return Err(AccountError::Busy);
             }
+            account.check_home_answers().await?;
 
             sessions.kick(&account.user, DELETED);
             let closed = Arc::clone(&account);

@@ -94,6 +94,7 @@ impl Services {
         }
 
         let account = self.registered(&self.user_of(&entry).await?).await?;
+        account.check_home_answers().await?;
         let named = self.auth.unresolved(entry.record.name()).await?.filter(|named| named.account == *key);
         self.review_interim_mail(&entry.record).await?;
 

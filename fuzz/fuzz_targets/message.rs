@@ -2,4 +2,6 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| codec::fuzz::message(data));
+use testkit::fuzz::within_budget;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| within_budget(|| codec::fuzz::message(data)));

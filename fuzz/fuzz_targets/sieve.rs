@@ -3,8 +3,9 @@
 
 #![no_main]
 
+use testkit::fuzz::{split, within_budget};
+
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let mut parts = data.splitn(2, |&byte| byte == 0);
-    let script = parts.next().unwrap_or_default();
-    sieve::fuzz::script(script, parts.next().unwrap_or_default());
+    let [text, message] = split(data);
+    within_budget(|| sieve::fuzz::script(text, message));
 });

@@ -23,6 +23,8 @@ pub mod databases;
 #[cfg(feature = "harness")]
 pub mod dovecot;
 #[cfg(feature = "harness")]
+pub mod fuzz;
+#[cfg(feature = "harness")]
 mod line_client;
 #[cfg(feature = "harness")]
 pub mod process;

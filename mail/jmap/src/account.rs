@@ -22,7 +22,8 @@ use crate::index::{Index, ThreadTable};
 use crate::scope::Scope;
 use crate::standard::parse;
 use crate::{
-    Error, ErrorKind, Host, Object, Options, Result, States, SubscriptionChange, Subscriptions, Work,
+    Error, ErrorKind, Host, Object, Options, ResponseMemory, Result, States, SubscriptionChange,
+    Subscriptions, Work,
 };
 
 /// The store is searched for the deliveries of other programs at most this often.
@@ -42,6 +43,8 @@ pub struct Cache {
     /// When a call last waited in vain for the changes of a peer site.
     pub(crate) gave_up_us: AtomicU64,
     emails: AtomicUsize,
+    /// The responses that are being built.
+    pub(crate) responses: ResponseMemory,
 }
 
 impl Cache {
@@ -95,12 +98,16 @@ pub struct CallOutcome {
 impl Call {
     /// Whether repeating the call could do something twice.
     pub fn writes(&self) -> bool {
-        self.name.ends_with("/set") || self.name.ends_with("/import")
+        method_writes(&self.name)
     }
 
     pub fn is_of_mailboxes(&self) -> bool {
         self.name.starts_with("Mailbox/")
     }
+}
+
+pub(crate) fn method_writes(name: &str) -> bool {
+    ["/set", "/import", "/copy"].iter().any(|ending| name.ends_with(ending))
 }
 
 impl From<Value> for CallOutcome {

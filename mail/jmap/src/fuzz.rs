@@ -1,4 +1,4 @@
-//! The body of the fuzz target: a request is parsed and run, as far as that is possible without an account.
+//! The body of the fuzz target: a request goes through the parsers, and is then executed in a simulated account.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::email::{Draft, EmailCondition, describe_message};
 use crate::request::{Accounts, Request};
+use crate::simulated::SimulatedAccounts;
 use crate::standard::filter::Filter;
 use crate::standard::query::Window;
 use crate::state::Since;
@@ -51,10 +52,14 @@ impl Accounts for Parsers {
     }
 }
 
+/// Returns the response of an account that has `message`, if `text` is a request.
+///
 /// # Panics
 /// If the request gets no response, or an invariant of a parser does not hold.
-pub fn request(text: &[u8]) {
-    let Some(site) = model::SiteId::new(0) else { return };
+pub fn request(text: &[u8], message: &[u8]) -> Option<Value> {
+    assert!(describe_message(text).is_ok());
+
+    let site = model::SiteId::new(0)?;
     let options = Options {
         site,
         message_bytes_max: 1 << 20,
@@ -62,12 +67,27 @@ pub fn request(text: &[u8]) {
         can_reply: true,
         sharing: Default::default(),
     };
-    match Request::parse(text, &options) {
-        Ok(request) => {
-            let response = request.run(&Parsers, String::new()).now_or_never();
-            assert!(response.is_some_and(|response| response["methodResponses"].is_array()));
-        }
-        Err(problem) => assert!(problem.to_json()["type"].is_string()),
+    let run = |accounts: &dyn Accounts| {
+        let parsed = Request::parse(text, &options);
+        let request = parsed.inspect_err(|problem| assert!(problem.to_json()["type"].is_string())).ok()?;
+        let response = request.run(accounts, String::new(), &Default::default()).now_or_never();
+        assert!(response.as_ref().is_some_and(|response| response["methodResponses"].is_array()));
+        response
+    };
+
+    run(&Parsers)?;
+    run(&SimulatedAccounts::with_message(message, options.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_seed_that_reads_and_writes_is_executed() {
+        let (text, message) = include_str!("../../../fuzz/corpus/jmap/executed").split_once('\0').unwrap();
+        let responses = &super::request(text.as_bytes(), message.as_bytes()).unwrap()["methodResponses"];
+
+        assert!(responses.as_array().unwrap().iter().all(|response| response[0] != "error"), "{responses}");
+        assert_eq!(responses[1][1]["list"][0]["subject"], "nested");
+        assert!(responses[4][1]["created"]["d"]["id"].is_string(), "{responses}");
     }
-    assert!(describe_message(text).is_ok());
 }

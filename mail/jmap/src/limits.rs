@@ -17,8 +17,10 @@ pub const FILTER_DEPTH_MAX: usize = 16;
 pub const FILTER_SIZE_MAX: usize = 1000;
 /// The properties of one `/get`.
 pub const PROPERTIES_MAX: usize = 100;
-/// The memory for the response to one request.
+/// The memory for the response to one request, and for all large responses of a user together.
 pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
+/// A response up to this size does not depend on the user's other requests.
+pub const SMALL_RESPONSE_BYTES: usize = RESPONSE_BYTES_MAX / CONCURRENT_REQUESTS_MAX;
 pub const RECIPIENTS_MAX: usize = 1000;
 pub const IDENTITIES_MAX: usize = 100;
 /// The other accounts that one user's session lists.

@@ -74,6 +74,14 @@ fn child(children: &[MimePart], number: u32) -> Option<&MimePart> {
 /// "Subsetting does not exclude the delimiting blank line" (RFC 3501 §6.4.5). The RFC allows omitting it if
 /// the header has none, but it is always added here because clients read up to it.
 pub fn header_fields<N: AsRef<[u8]>>(header: &[u8], names: &[N], not: bool) -> Vec<u8> {
+    /// A client may name thousands of fields, and a header may have millions.
+    const COMPARED_MAX: usize = 64;
+
+    if names.len() > COMPARED_MAX {
+        let names: std::collections::HashSet<_> =
+            names.iter().map(|name| name.as_ref().to_ascii_lowercase()).collect();
+        return fields_where(header, |found| names.contains(&found.to_ascii_lowercase()) != not);
+    }
     fields_where(header, |found| names.iter().any(|name| found.eq_ignore_ascii_case(name.as_ref())) != not)
 }
 
@@ -96,6 +104,14 @@ pub fn fields_where(header: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Vec<u8>
 mod tests {
     use super::*;
     use crate::{Limits, parse};
+
+    #[test]
+    fn thousands_of_names_select_fields_as_a_few_do() {
+        let names: Vec<_> = (0..9000).map(|number| format!("Ab{number}")).collect();
+        let header = b"aB7: x\r\nC: y\r\n\r\n";
+        assert_eq!(header_fields(header, &names, false), b"aB7: x\r\n\r\n");
+        assert_eq!(header_fields(header, &names, true), b"C: y\r\n\r\n");
+    }
 
     /// The example of RFC 3501 §6.4.5:
     /// 1 TEXT/PLAIN, 2 APPLICATION/OCTET-STREAM, 3 MESSAGE/RFC822 (3.1 TEXT/PLAIN, 3.2 APPLICATION/OCTET-STREAM),

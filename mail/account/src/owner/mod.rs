@@ -23,6 +23,8 @@ pub(crate) mod persist;
 pub mod recovery;
 pub mod replica;
 pub mod setup;
+#[doc(hidden)]
+pub mod simulated;
 pub mod state;
 #[cfg(test)]
 pub(crate) mod tests;

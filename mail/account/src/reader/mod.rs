@@ -15,7 +15,7 @@ pub mod failures;
 pub(crate) mod parallel;
 pub mod query;
 mod recent;
-mod search;
+pub mod search;
 pub mod sort;
 pub(crate) mod source;
 pub mod thread_id;
@@ -86,6 +86,7 @@ pub struct Reader {
     recent: Arc<RecentFields>,
     sort_cache: Arc<Mutex<SortCache>>,
     origins: Option<Arc<Origins>>,
+    searcher: Option<std::sync::Weak<()>>,
     accents: Accents,
 }
 
@@ -114,6 +115,7 @@ impl Reader {
             recent: Arc::default(),
             sort_cache: Arc::default(),
             origins: None,
+            searcher: None,
             accents,
         }
     }
@@ -281,24 +283,46 @@ impl Reader {
         read
     }
 
-    /// Returns, for each message, a header with at least the wanted fields.
-    pub fn headers(
+    /// Returns, for each message, a header with at least the wanted fields. A header that is too long for the cache is
+    /// read only when its turn comes, so do not collect them.
+    pub fn headers<'a>(
+        &'a self,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &'a [MessageView],
+        wanted: Fields,
+    ) -> impl Iterator<Item = Result<Bytes, ReadError>> + 'a {
+        let cached = self.cached_headers(now, mailbox, messages, wanted);
+        cached
+            .into_iter()
+            .zip(messages)
+            .map(move |(cached, message)| self.header_or_read(cached?, mailbox, message))
+    }
+
+    fn header_or_read(
+        &self,
+        cached: Option<Bytes>,
+        mailbox: MailboxId,
+        message: &MessageView,
+    ) -> Result<Bytes, ReadError> {
+        cached.map_or_else(|| self.header(mailbox, message).map(Bytes::from), Ok)
+    }
+
+    /// `None` stands for a header that is too long for the cache.
+    fn cached_headers(
         &self,
         now: Now,
         mailbox: MailboxId,
         messages: &[MessageView],
         wanted: Fields,
-    ) -> Vec<Result<Bytes, ReadError>> {
+    ) -> Vec<Result<Option<Bytes>, ReadError>> {
         if wanted == Fields::NONE {
-            return vec![Ok(Bytes::new()); messages.len()];
+            return vec![Ok(Some(Bytes::new())); messages.len()];
         }
-        let header = |(described, message): (Result<CachedFields, ReadError>, &MessageView)| match described?
-            .header(wanted)
-        {
-            Some(header) => Ok(header),
-            None => self.header(mailbox, message).map(Bytes::from),
-        };
-        self.fetch_fields(now, mailbox, messages, wanted).into_iter().zip(messages).map(header).collect()
+        self.fetch_fields(now, mailbox, messages, wanted)
+            .into_iter()
+            .map(|cached| Ok(cached?.header(wanted)))
+            .collect()
     }
 
     /// The messages' sort values, if all are available without I/O.
@@ -334,7 +358,7 @@ impl Reader {
             let references = references.map_or_else(Vec::new, |name| first_field(&header, name));
             Ok(sort_spec.sort_values(message, Some(&envelope), &references))
         };
-        let values: Vec<_> = headers.into_iter().zip(messages).map(place).collect();
+        let values: Vec<_> = headers.zip(messages).map(place).collect();
 
         let found = values
             .iter()

@@ -5,6 +5,8 @@
 //! - A body is read only if no cheaper key decides the result. Its file is opened and parsed once.
 //! - Searching a body adds nothing to the cache.
 
+use std::sync::{Arc, Weak};
+
 use bytes::Bytes;
 use message::collation::Accents;
 use message::search::Needle;
@@ -24,7 +26,16 @@ use crate::snapshot::MessageView;
 /// The cost of a search key that needs the whole message.
 const WHOLE_MESSAGE: u8 = 2;
 
+/// Held by whoever waits for a search on another thread.
+#[derive(Default)]
+pub struct Searcher(Arc<()>);
+
 impl Reader {
+    /// A reader whose searches fail at their next key once `searcher` is dropped.
+    pub fn for_searcher(self, searcher: &Searcher) -> Self {
+        Self { searcher: Some(Arc::downgrade(&searcher.0)), ..self }
+    }
+
     /// Passes all text that a search can match to `take`, for an index.
     pub fn searchable_text(
         &self,
@@ -60,12 +71,15 @@ impl Reader {
         query: &Query,
     ) -> Vec<Result<bool, ReadError>> {
         let prepared = PreparedQuery::of(query, self.accents);
-        let headers = self.headers(now, mailbox, messages, prepared.fields());
+        let headers = self.cached_headers(now, mailbox, messages, prepared.fields());
         let each: Vec<_> = messages.iter().zip(headers).collect();
-        let holds = |(message, header): &(&MessageView, Result<Bytes, ReadError>)| {
-            let header = header.as_deref().map_err(ReadError::clone)?;
+        let holds = |(message, header): &(&MessageView, Result<Option<Bytes>, ReadError>)| {
+            let searcher = self.searcher.as_ref();
+            check_waiting(searcher)?;
+
+            let header = &self.header_or_read(header.clone()?, mailbox, message)?;
             let open = &mut || self.window(mailbox, message);
-            Search { open, message, header, whole: None }.is_match(&prepared)
+            Search { open, message, header, searcher, whole: None }.is_match(&prepared)
         };
 
         if prepared.cost() < WHOLE_MESSAGE {
@@ -86,7 +100,7 @@ impl Query {
         let header = body.read_header(PARSE_BYTES_MAX)?;
         let mut window = Some(Window::new(body, PARSE_BYTES_MAX));
         let open = &mut || window.take().ok_or(ReadError::Gone);
-        Search { open, message, header: &header, whole: None }
+        Search { open, message, header: &header, searcher: None, whole: None }
             .is_match(&PreparedQuery::of(self, Accents::Matter))
     }
 }
@@ -167,6 +181,13 @@ impl<'a> PreparedQuery<'a> {
     }
 }
 
+fn check_waiting(searcher: Option<&Weak<()>>) -> Result<(), ReadError> {
+    if searcher.is_some_and(|searcher| searcher.strong_count() == 0) {
+        return Err(ReadError::Unavailable("the client has left".to_owned()));
+    }
+    Ok(())
+}
+
 /// One message being searched.
 struct Search<'a> {
     /// Called at most once.
@@ -174,12 +195,14 @@ struct Search<'a> {
     message: &'a MessageView,
     /// A header with at least the fields that the query needs.
     header: &'a [u8],
+    searcher: Option<&'a Weak<()>>,
     whole: Option<(MimePart, Window)>,
 }
 
 impl Search<'_> {
     /// Recurses to the depth of the query, which the parser bounds.
     fn is_match(&mut self, query: &PreparedQuery<'_>) -> Result<bool, ReadError> {
+        check_waiting(self.searcher)?;
         match query {
             PreparedQuery::Known(query) => Ok(query.decide(self.message).unwrap_or(false)),
             PreparedQuery::Not(query) => Ok(!self.is_match(query)?),

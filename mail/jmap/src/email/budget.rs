@@ -2,27 +2,31 @@
 //!
 //! A message can have millions of header fields, so each value is charged as it is built, and not once it is complete.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use serde_json::Value;
 
-use crate::limits::RESPONSE_BYTES_MAX;
 use crate::standard::{member_weight, weight};
-use crate::{ErrorKind, Object, Result};
+use crate::{Account, Charge, ErrorKind, Object, ResponseMemory, Result};
 
 /// Held by a call while it waits for its job. The job stops soon after this is dropped.
 #[derive(Default)]
-pub(super) struct Caller(Arc<()>);
+pub(super) struct Caller(Arc<ResponseMemory>);
+
+impl Caller {
+    pub(super) fn of(account: &Account) -> Self {
+        Self(Arc::new(account.cache.responses.clone()))
+    }
+}
 
 pub(super) struct Budget {
-    spent: AtomicUsize,
-    caller: Weak<()>,
+    spent: Charge,
+    caller: Weak<ResponseMemory>,
 }
 
 impl Budget {
     pub(super) fn of(caller: &Caller) -> Self {
-        Self { spent: AtomicUsize::new(0), caller: Arc::downgrade(&caller.0) }
+        Self { spent: caller.0.charge(), caller: Arc::downgrade(&caller.0) }
     }
 
     /// Charges a value that has been built whole.
@@ -55,10 +59,6 @@ impl Budget {
         if self.caller.strong_count() == 0 {
             return Err(ErrorKind::ServerFail.because("the client has left"));
         }
-        if self.spent.fetch_add(bytes, Ordering::Relaxed) + bytes > RESPONSE_BYTES_MAX {
-            let advice = "ask for fewer Emails or properties, or set maxBodyValueBytes";
-            return Err(ErrorKind::RequestTooLarge.because(advice));
-        }
-        Ok(())
+        self.spent.spend(bytes, "ask for fewer Emails or properties, or set maxBodyValueBytes")
     }
 }

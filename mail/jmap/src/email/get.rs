@@ -196,7 +196,7 @@ impl Properties {
                 let from_file = || {
                     reader
                         .headers(host.now(), one.mailbox, std::slice::from_ref(&one.message), header_fields)
-                        .pop()
+                        .next()
                 };
                 let header = cached
                     .as_ref()
@@ -274,7 +274,7 @@ impl Account {
     pub(crate) async fn get_emails(&self, arguments: Arguments) -> Result<Value> {
         let ids = arguments.standard.ids(self)?;
         let defaults = [&METADATA[..], &DEFAULT_CONTENT].concat();
-        let caller = Caller::default();
+        let caller = Caller::of(self);
         let properties = Properties::new(arguments.standard.properties, &defaults, arguments.body, &caller)?;
         let selection = self.select(ids).await?;
 
@@ -305,7 +305,7 @@ impl Account {
     }
 
     pub(crate) async fn parse_emails(&self, arguments: ParseArguments) -> Result<Value> {
-        let caller = Caller::default();
+        let caller = Caller::of(self);
         let properties =
             Arc::new(Properties::new(arguments.properties, &DEFAULT_CONTENT, arguments.body, &caller)?);
         let mut parsed = Object::new();

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use account::reader::search::Searcher;
 use account::snapshot::change_log::{Effect, Row};
 use foldhash::HashSet;
 use model::MessageId;
@@ -138,7 +139,11 @@ impl Account {
 
         let scope = self.scope()?;
         if let Some(work) = search.work(&scope) {
-            search = self.blocking(work, move |host| search.catch_up(host, &scope).map(|()| search)).await?;
+            let searcher = Searcher::default();
+            let reader = self.host.reader()?.for_searcher(&searcher);
+            search = self
+                .blocking(work, move |host| search.catch_up(host, &reader, &scope).map(|()| search))
+                .await?;
         }
         Ok((EmailQuery { search, sort, collapses_threads: arguments.collapse_threads }, arguments.standard))
     }
@@ -146,7 +151,7 @@ impl Account {
     pub(crate) async fn query_emails(&self, arguments: Arguments<Window>) -> Result<Value> {
         let (mut query, window) = self.begin_query(arguments).await?;
         self.with_index(move |host, scope, index| {
-            query.search.catch_up(host, scope)?;
+            query.search.catch_up(host, &host.reader()?, scope)?;
             let ids = query.results(host, scope, index)?.map(|(id, _)| id);
             window.respond(&scope.state(), ids, query.known_total(index), email_id)
         })
@@ -157,7 +162,7 @@ impl Account {
         let since = self.locate_state(&arguments.standard.since_query_state).await?;
         let (mut query, changes) = self.begin_query(arguments).await?;
         self.with_index(move |host, scope, index| {
-            query.search.catch_up(host, scope)?;
+            query.search.catch_up(host, &host.reader()?, scope)?;
             let results = || query.results(host, scope, index);
             let splice = query.splice(index, scope.rows_after(&since)?, since.knowledge, results()?)?;
             changes.respond(&scope.state(), &splice, || {

@@ -1,7 +1,7 @@
 //! Evaluates a filter. The conditions that need a message's content are searched for first, without the index.
 
 use account::reader::query::Query;
-use account::{Fields, MailboxView, MessageView};
+use account::{Fields, MailboxView, MessageView, Reader};
 use foldhash::HashSet;
 use model::{MessageId, ModSeq};
 
@@ -54,12 +54,11 @@ impl Search {
     }
 
     /// Searches the messages that have appeared since the last call. Blocking.
-    pub(super) fn catch_up(&mut self, host: &dyn Host, scope: &Scope) -> Result<()> {
+    pub(super) fn catch_up(&mut self, host: &dyn Host, reader: &Reader, scope: &Scope) -> Result<()> {
         if self.work(scope).is_none() {
             return Ok(());
         }
 
-        let reader = host.reader()?;
         let since = self.searched_to.filter(|since| *since >= scope.log.begins());
         for view in self.views(scope) {
             for (query, found) in &mut self.found {

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::body::{is_html, leaves, parse_message, text_of};
+use super::budget::{Budget, Caller};
 use super::filter::EmailCondition;
 use super::get::unless_gone;
 use super::header;
@@ -111,11 +112,14 @@ fn find(text: &str, words: &[String]) -> Vec<Range<usize>> {
 fn marked(text: &str, start: usize, matches: &[Range<usize>], bytes_max: usize) -> String {
     let mut html = String::new();
     let mut is_open = false;
+    let mut matches = matches.iter().peekable();
+    let mut marked_until = 0;
     for (offset, letter) in text[start..].char_indices() {
-        let is_match = matches
-            .iter()
-            .take_while(|range| range.start <= start + offset)
-            .any(|range| start + offset < range.end);
+        while let Some(range) = matches.next_if(|range| range.start <= start + offset) {
+            marked_until = marked_until.max(range.end);
+        }
+
+        let is_match = start + offset < marked_until;
         let mut piece = String::new();
         if is_match != is_open {
             piece.push_str(if is_match { OPEN } else { CLOSE });
@@ -141,6 +145,8 @@ impl Account {
         let mut words = Words::default();
         words.add_filter(&Filter::parse(arguments.filter.as_ref())?);
         let selection = self.select(Some(self.distinct_ids(&arguments.email_ids)?)).await?;
+        let caller = Caller::of(self);
+        let budget = Budget::of(&caller);
 
         self.blocking(Work::Read(selection.bytes()), move |host| {
             let mut list = Vec::new();
@@ -152,7 +158,7 @@ impl Account {
                     continue;
                 };
                 let wire = unless_gone(read_message(&host.reader()?, one.mailbox, &one.message))?;
-                list.push(words.snippet(&id, &wire.unwrap_or_default()));
+                list.push(budget.charge(words.snippet(&id, &wire.unwrap_or_default()))?);
             }
             Ok(json!({ "list": list, "notFound": (!not_found.is_empty()).then_some(not_found) }))
         })

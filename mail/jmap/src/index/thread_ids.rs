@@ -60,7 +60,8 @@ impl ThreadTable {
         }
 
         let unknown: Vec<MessageView> = gaps.iter().map(|at| messages[*at].clone()).collect();
-        let headers = host.reader()?.headers(host.now(), mailbox, &unknown, ThreadId::fields());
+        let reader = host.reader()?;
+        let headers = reader.headers(host.now(), mailbox, &unknown, ThreadId::fields());
         for (at, header) in gaps.into_iter().zip(headers) {
             let id = messages[at].message;
             let thread = match header {

@@ -10,9 +10,9 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
-use crate::limits::RESPONSE_BYTES_MAX;
+use crate::account::method_writes;
 use crate::standard::weight;
-use crate::{Call, CallOutcome, EmailCopy, Error, ErrorKind, Object, Result, session};
+use crate::{Call, CallOutcome, Charge, EmailCopy, Error, ErrorKind, Object, Result, session};
 pub use parse::{Problem, Request};
 
 /// The accounts that one user can reach, by id. An account that does not exist or is not shared is `accountNotFound`.
@@ -41,19 +41,26 @@ struct Run<'a> {
     created: BTreeMap<String, String>,
     responses: Vec<Invocation>,
     /// The memory that the responses and the copies for result references have taken.
-    spent: usize,
+    spent: &'a Charge,
 }
 
 impl Request {
-    pub fn run(self, accounts: &dyn Accounts, session_state: String) -> BoxFuture<'_, Value> {
+    /// Whether a call may change something. Any other request can be dropped at any point.
+    pub fn writes(&self) -> bool {
+        self.method_calls.iter().any(|(name, ..)| method_writes(name))
+    }
+
+    /// The caller keeps `spent` until the response is sent.
+    pub fn run<'a>(
+        self,
+        accounts: &'a dyn Accounts,
+        session_state: String,
+        spent: &'a Charge,
+    ) -> BoxFuture<'a, Value> {
         Box::pin(async move {
             let has_created_ids = self.created_ids.is_some();
-            let mut run = Run {
-                accounts,
-                created: self.created_ids.unwrap_or_default(),
-                responses: Vec::new(),
-                spent: 0,
-            };
+            let mut run =
+                Run { accounts, created: self.created_ids.unwrap_or_default(), responses: Vec::new(), spent };
             for (name, arguments, call_id) in self.method_calls {
                 let done = match session::has_method(&self.using, &name) {
                     true => run.call(&name, arguments, &call_id).await,
@@ -93,8 +100,7 @@ impl Run<'_> {
         self.spend(0)?;
         let mut arguments = self.resolve_references(arguments)?;
         if name == "Core/echo" {
-            self.respond(name, arguments.into(), call_id);
-            return Ok(());
+            return self.respond(name, arguments.into(), call_id);
         }
 
         let account = take_account(&mut arguments, "accountId")?;
@@ -108,11 +114,11 @@ impl Run<'_> {
         };
 
         outcome.response["accountId"] = account.into();
-        self.respond(name, outcome.response, call_id);
+        self.respond(name, outcome.response, call_id)?;
         if let Some(arguments) = outcome.follow_up {
             let mut response = self.call_owner(&follows_in, "Email/set", arguments).await?.response;
             response["accountId"] = follows_in.into();
-            self.respond("Email/set", response, call_id);
+            self.respond("Email/set", response, call_id)?;
         }
         Ok(())
     }
@@ -123,21 +129,24 @@ impl Run<'_> {
             .await
     }
 
-    fn respond(&mut self, name: &str, arguments: Value, call_id: &str) {
+    fn respond(&mut self, name: &str, arguments: Value, call_id: &str) -> Result<()> {
+        let bytes = weight(&arguments);
+        // An error would tell the client that nothing has changed.
+        if !method_writes(name) {
+            self.spent.check_room(bytes)?;
+        }
+
         let created = arguments["created"].as_object().filter(|_| name != "Core/echo");
         for (creation_id, object) in created.into_iter().flatten() {
             self.created.extend(object["id"].as_str().map(|id| (creation_id.clone(), id.to_owned())));
         }
 
-        self.spent += weight(&arguments);
+        self.spent.add(bytes);
         self.responses.push(Invocation { name: name.to_owned(), arguments, call_id: call_id.to_owned() });
+        Ok(())
     }
 
-    fn spend(&mut self, bytes: usize) -> Result<()> {
-        self.spent += bytes;
-        if self.spent > RESPONSE_BYTES_MAX {
-            return Err(ErrorKind::RequestTooLarge.because("the responses are too large; split the request"));
-        }
-        Ok(())
+    fn spend(&self, bytes: usize) -> Result<()> {
+        self.spent.spend(bytes, "the responses are too large; split the request")
     }
 }

@@ -28,17 +28,19 @@ impl Run<'_> {
 
             let reference =
                 arguments.remove(&key).and_then(|reference| Reference::deserialize(reference).ok());
-            let value = reference.and_then(|reference| self.look_up(&reference));
+            let mut visited = 0;
+            let value = reference.and_then(|reference| self.look_up(&reference, &mut visited));
             let value = value.ok_or_else(|| {
                 ErrorKind::InvalidResultReference.because(format!("{key} refers to nothing"))
             })?;
-            self.spend(weight(&value))?;
+            // A long list can yield an empty one, so the way to the value is charged too.
+            self.spend(weight(&value) + visited * size_of::<Value>())?;
             arguments.insert(name.to_owned(), value);
         }
         Ok(arguments)
     }
 
-    fn look_up(&self, reference: &Reference) -> Option<Value> {
+    fn look_up(&self, reference: &Reference, visited: &mut usize) -> Option<Value> {
         let response = self.responses.iter().find(|response| response.call_id == reference.result_of)?;
         let mut levels = reference.path.split('/').map(unescape);
         if response.name != reference.name || !levels.next()?.is_empty() {
@@ -49,21 +51,22 @@ impl Run<'_> {
         if levels.len() > LEVELS_MAX {
             return None;
         }
-        follow(&response.arguments, &levels)
+        follow(&response.arguments, &levels, visited)
     }
 }
 
 /// A JSON Pointer in which `*` maps over a list.
-fn follow(value: &Value, levels: &[String]) -> Option<Value> {
+fn follow(value: &Value, levels: &[String], visited: &mut usize) -> Option<Value> {
+    *visited += 1;
     let Some((level, rest)) = levels.split_first() else { return Some(value.clone()) };
-    let Value::Array(items) = value else { return follow(value.get(level)?, rest) };
+    let Value::Array(items) = value else { return follow(value.get(level)?, rest, visited) };
     if level != "*" {
-        return follow(items.get(level.parse::<usize>().ok()?)?, rest);
+        return follow(items.get(level.parse::<usize>().ok()?)?, rest, visited);
     }
 
     let mut all = Vec::new();
     for item in items {
-        let found = follow(item, rest)?;
+        let found = follow(item, rest, visited)?;
         if let Value::Array(inner) = found {
             all.extend(inner);
         } else {

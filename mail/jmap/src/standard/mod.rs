@@ -72,13 +72,18 @@ pub(crate) fn weight(value: &Value) -> usize {
     size_of::<Value>()
         + match value {
             Value::Null | Value::Bool(_) | Value::Number(_) => 0,
-            Value::String(text) => text.len(),
+            Value::String(text) => text.len() + escape_bytes(text),
             Value::Array(items) => items.iter().map(weight).sum(),
             Value::Object(object) => {
                 let members = object.iter().enumerate();
                 members.map(|(position, (name, value))| member_weight(position, name) + weight(value)).sum()
             }
         }
+}
+
+/// JSON writes most control characters with six bytes.
+fn escape_bytes(text: &str) -> usize {
+    5 * text.bytes().filter(|byte| *byte < b' ' && !byte.is_ascii_whitespace()).count()
 }
 
 /// The memory for an object's member at this position, without its value.

@@ -19,6 +19,8 @@ use super::{Imap, OnReply, StartResult, Step, User, no, ok};
 
 /// Maximum patterns in one LIST.
 const PATTERNS_MAX: usize = 64;
+/// Maximum comparisons of a pattern's byte with a name's byte in one LIST. They take a few seconds.
+const COMPARISONS_MAX: usize = 1 << 30;
 
 /// A LIST that is waiting for a fresh snapshot.
 pub(super) struct PendingList {
@@ -37,7 +39,8 @@ impl Imap {
         if list.patterns.len() > PATTERNS_MAX {
             return Err(no(Code::Limit, format!("At most {PATTERNS_MAX} patterns")));
         }
-        let patterns = list.patterns.iter().map(|pattern| Pattern::new(&reference, pattern, names)).collect();
+        let patterns: Vec<_> =
+            list.patterns.iter().map(|pattern| Pattern::new(&reference, pattern, names)).collect();
 
         // "An empty ("" string) mailbox name argument is a special request to return the hierarchy delimiter and the
         // root name of the name given in the reference" (RFC 3501 §6.3.8).
@@ -47,9 +50,11 @@ impl Imap {
             return Ok(Step::Done(ok("List completed")));
         }
 
-        if self.user.is_none() {
-            return Err(super::client_bug("Log in first"));
+        let Some(user) = &self.user else { return Err(super::client_bug("Log in first")) };
+        if is_too_complex(&patterns, &user.snapshot) {
+            return Err(no(Code::Limit, "The patterns are too complex for this many mailboxes"));
         }
+
         let items = list.returns.status.clone();
         if items.as_ref().is_some_and(|items| items.contains(&StatusItem::HighestModSeq)) {
             self.enable_condstore();
@@ -226,6 +231,17 @@ impl PendingList {
         let start = format!("{root}{SEPARATOR}");
         self.matches(root) || self.patterns.iter().any(|pattern| pattern.match_name(&start, true))
     }
+}
+
+/// What comes before a pattern's first wildcard does not count, because it rules most names out at once.
+fn is_too_complex(patterns: &[Pattern], snapshot: &Snapshot) -> bool {
+    let length =
+        |pattern: &Pattern| pattern.items.iter().skip_while(|item| matches!(item, Item::Byte(_))).count();
+    let items: usize = patterns.iter().filter(|pattern| !pattern.matches_nothing).map(length).sum();
+
+    let names = snapshot.mailboxes.keys().chain(snapshot.subscriptions.iter());
+    items > PATTERNS_MAX
+        && items.saturating_mul(names.map(|name| name.as_str().len()).sum()) > COMPARISONS_MAX
 }
 
 /// Decodes a pattern or reference, which need not be a valid name (RFC 3501 §6.3.8). Invalid modified UTF-7

@@ -21,6 +21,7 @@ mod context;
 mod copy;
 pub mod criteria;
 mod dispatch;
+pub mod effort;
 mod enable;
 mod esearch;
 mod export;
@@ -31,6 +32,8 @@ mod fetch_line;
 mod fetch_marks;
 mod filter;
 mod follow_up;
+#[doc(hidden)]
+pub mod fuzz;
 mod idle;
 mod list;
 mod login;
@@ -121,6 +124,7 @@ pub struct Options {
     /// The ManageSieve URL to advertise, if users may run scripts on IMAP events (RFC 6785).
     pub sieve_url: Option<Arc<str>>,
     pub workarounds: Workarounds,
+    pub run_long: effort::RunLong,
 }
 
 /// Departures from the RFCs for the sake of certain clients.
@@ -154,6 +158,7 @@ pub struct Imap {
     tally: CommandTally,
     login_failures: u32,
     commands_before_login: u32,
+    effort: effort::Effort,
     hung_up: bool,
     stopping: bool,
     /// True while the session is moving to another node. No new command is started.
@@ -341,6 +346,7 @@ impl Imap {
             tally: CommandTally::default(),
             login_failures: 0,
             commands_before_login: 0,
+            effort: effort::Effort::default(),
             hung_up: false,
             stopping: false,
             is_moving: false,
@@ -426,11 +432,6 @@ impl Imap {
         }
     }
 
-    /// Runs the current command and any buffered ones until no more progress is possible.
-    fn pump(&mut self) {
-        while !self.ended && self.step() {}
-    }
-
     /// Performs one step. Returns `false` if there is nothing to do until the next event.
     fn step(&mut self) -> bool {
         if self.waiting.is_some() {
@@ -494,8 +495,8 @@ impl Imap {
             return false;
         }
 
-        match self.framer.next_frame() {
-            Some(frame) => self.frame(frame),
+        match self.next_command_frame() {
+            Some(frame) => self.exert(|this| this.frame(frame)),
             None => {
                 if self.hung_up {
                     self.end(CloseReason::ClientHungUp);
@@ -678,7 +679,7 @@ impl Session for Imap {
                 if self.waiting == Some(ticket) {
                     self.waiting = None;
                     self.last_activity = now;
-                    self.answered(answer);
+                    self.exert(|this| this.answered(answer));
                 } else {
                     self.watcher_answered(ticket, &answer);
                     self.unsolicited_reply(ticket, &answer);

@@ -46,6 +46,8 @@ const READ_BYTES: usize = 16 * 1024;
 const HANDSHAKE: Duration = Duration::from_secs(30);
 /// Small pieces of output are coalesced into writes of about this size.
 const WRITE_BYTES: usize = 64 * 1024;
+/// A session with many commands in its buffer lets the others on its thread run after this long.
+const TURN_MAX: Duration = Duration::from_millis(2);
 
 thread_local! {
     /// Shared by all sessions on this thread. It never holds data across an await.
@@ -237,9 +239,10 @@ impl ClientConnection {
         working: &mut FuturesUnordered<BackendFuture>,
         last_input: Instant,
     ) -> Option<SessionExit> {
+        let mut turn_began = time::now();
         loop {
             self.apply_lease_state().await;
-            match self.output(working).await {
+            match self.output(working, &mut turn_began).await {
                 OutputRound::Closed(closing) => return Some(SessionExit::Closed(closing)),
                 OutputRound::Broken(error) => return Some(SessionExit::Closed(broken(&error))),
                 OutputRound::Drained => {}
@@ -464,11 +467,20 @@ impl ClientConnection {
     }
 
     /// Processes all pending session output: writes to the client, backend requests, STARTTLS and close.
-    async fn output(&mut self, working: &mut FuturesUnordered<BackendFuture>) -> OutputRound {
+    async fn output(
+        &mut self,
+        working: &mut FuturesUnordered<BackendFuture>,
+        turn_began: &mut Instant,
+    ) -> OutputRound {
         let mut pending: Vec<Bytes> = Vec::new();
         let mut wrote = false;
 
         loop {
+            if turn_began.elapsed() > TURN_MAX {
+                tokio::task::yield_now().await;
+                *turn_began = time::now();
+            }
+
             match self.session.poll() {
                 Some(Output::Send(bytes)) => {
                     // The last piece always stays pending, because a switch needs its reply unwritten.

@@ -126,6 +126,7 @@ impl ImapOptions {
 
 fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
     let all = imap::Options {
+        run_long: |work| tokio::task::block_in_place(work),
         timeouts: Timeouts {
             before_login: config.limits.login_timeout,
             idle: config.limits.imap_idle_timeout,

@@ -40,6 +40,11 @@ fn mutated_network_input_causes_no_panic() {
 }
 
 #[test]
+fn mutated_requests_are_executed_within_their_budget() {
+    ["jmap", "imap_search"].into_iter().for_each(run);
+}
+
+#[test]
 fn mutated_config_and_passwd_files_cause_no_panic() {
     ["config", "users"].into_iter().for_each(run);
 }

@@ -16,6 +16,7 @@ targets! {
     cache "../../../../fuzz/fuzz_targets/cache.rs"
     config "../../../../fuzz/fuzz_targets/config.rs"
     imap "../../../../fuzz/fuzz_targets/imap.rs"
+    imap_search "../../../../fuzz/fuzz_targets/imap_search.rs"
     jmap "../../../../fuzz/fuzz_targets/jmap.rs"
     journal "../../../../fuzz/fuzz_targets/journal.rs"
     lmtp "../../../../fuzz/fuzz_targets/lmtp.rs"

@@ -124,6 +124,7 @@ pub(crate) fn options() -> Options {
         reads_only: false,
         sieve_url: None,
         workarounds: Default::default(),
+        run_long: |work| work(),
     }
 }
 

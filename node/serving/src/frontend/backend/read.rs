@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use account::MessageView;
 use account::reader::query::Query;
+use account::reader::search::Searcher;
 use account::reader::{ReadError, Reader};
 use bytes::Bytes;
 use model::MailboxId;
@@ -101,6 +102,8 @@ impl Backend {
                 answer(ReadReply::Described(read_each(&account, IoKind::Read, messages, describe).await))
             }),
             Read::Search { mailbox, messages, query } => Box::pin(async move {
+                let searcher = Searcher::default();
+                let reader = reader.for_searcher(&searcher);
                 let most = share.map_or(1, |share| share.search_threads());
                 let search =
                     move |now, messages: &[_]| reader.search_within(most, now, mailbox, messages, &query);

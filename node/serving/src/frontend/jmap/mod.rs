@@ -5,6 +5,7 @@
 
 mod accounts;
 mod connection;
+mod effort;
 mod events;
 mod host;
 mod indexes;

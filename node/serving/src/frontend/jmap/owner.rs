@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::JmapService;
+use super::effort::Effort;
 use super::host::OpenAccount;
 use crate::cluster::router::{OWNER_WAIT, Proxied, RoutingError};
 use crate::frontend::connection::stopped;
@@ -152,7 +153,7 @@ impl JmapService {
 
         let writes = action.writes();
         let outcome = match action {
-            Action::Call(call) => Outcome::Called(account.call(call).await?),
+            Action::Call(call) => Outcome::Called(Effort::of_call(&call).drive(account.call(call)).await?),
             Action::Download(blob) => account.download(&blob).await?.map_or(Outcome::NoBlob, Outcome::Blob),
             Action::Upload => Outcome::Uploaded(account.upload(content.into()).await?),
             Action::StoreCopy(copy) => {
@@ -178,8 +179,14 @@ impl JmapService {
 
     async fn reply(self: &Arc<Self>, pipe: &mut Pipe, record: &UserRecord, remote: IpAddr) -> io::Result<()> {
         let (operation, content) = receive::<Operation>(pipe).await?;
-        let outcome =
-            Box::pin(self.perform(record, remote, Operation { content: content.into(), ..operation })).await;
+        let is_read = matches!(&operation.action, Action::Call(call) if !call.writes());
+        let operation = Operation { content: content.into(), ..operation };
+        let outcome = tokio::select! {
+            outcome = Box::pin(self.perform(record, remote, operation)) => outcome,
+            // The other node ends the pipe when its client has left.
+            _ = pipe.read_u8(), if is_read => return Ok(()),
+        };
+
         let content = if let Ok(Outcome::Blob(content)) = &outcome { &content[..] } else { &[] };
         let head = serde_json::to_vec(&outcome)?;
         write_frames(pipe, [&head, content]).await?;

@@ -20,6 +20,7 @@ use serde_json::json;
 use tracing::Instrument as _;
 
 use super::accounts::UserAccounts;
+use super::effort::Effort;
 use super::events;
 use super::login::Caller;
 use super::problem::Refusal;
@@ -136,16 +137,20 @@ async fn api(caller: Caller, headers: HeaderMap, body: Body) -> Result<Response,
     if !media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(JSON)) {
         return Err(Problem::NotJson(format!("the Content-Type is not {JSON}")).into());
     }
-    let request = jmap::request::Request::parse(&text, &caller.connection.service.options)?;
+    let effort = Effort::of_json(text.len());
+    let request = effort.run(|| jmap::request::Request::parse(&text, &caller.connection.service.options))?;
     drop(text);
 
-    // A client that leaves must not interrupt the steps of a change.
+    let writes = request.writes();
     let run = async move {
         let accounts = UserAccounts::new(caller);
-        let response = request.run(&accounts, accounts.session_state()).await;
-        held(serde_json::to_vec(&response).unwrap_or_default(), slot)
+        let response = effort.drive(request.run(&accounts, accounts.session_state(), &slot.response)).await;
+        Effort::of_json(slot.response.bytes())
+            .run(move || held(serde_json::to_vec(&response).unwrap_or_default(), slot))
     };
-    let response = tokio::spawn(run.in_current_span()).await;
+
+    // A client that leaves ends a read, but must not interrupt the steps of a change.
+    let response = if writes { tokio::spawn(run.in_current_span()).await } else { Ok(run.await) };
     let response = response.map_err(|_| {
         Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the outcome of the request is unknown")
     })?;
@@ -189,9 +194,16 @@ async fn download(
     Path(path): Path<DownloadPath>,
     Query(query): Query<DownloadQuery>,
 ) -> Result<Response, Refusal> {
-    let slot = caller.take_slot(SlotKind::Request)?;
-    let content = UserAccounts::new(caller).download(&path.account, &path.blob).await?;
-    let content = content.ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, "there is no such blob"))?;
+    let mut slot = caller.take_slot(SlotKind::Request)?;
+    let accounts = UserAccounts::new(caller);
+    // The size of a blob is known only once it has been read.
+    let content = loop {
+        let content = accounts.download(&path.account, &path.blob).await?;
+        let content = content.ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, "there is no such blob"))?;
+        if let Some(content) = slot.admit(content).await {
+            break content;
+        }
+    };
 
     let encode = |byte: u8| {
         if byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {

@@ -16,6 +16,8 @@ use super::{Scene, TIMEOUT, VICTIM, begin_login, command, deliver_and_read, logi
 use crate::server::{Server, Setup, user};
 
 const FUSE_DEVICE: &str = "/dev/fuse";
+/// The exit code of `timeout`.
+const TIMED_OUT: i32 = 124;
 
 /// Why homes cannot be made to hang on this machine, if they cannot.
 pub fn obstacle() -> Option<String> {
@@ -194,6 +196,32 @@ pub(super) fn backup_with_hung_home(scene: &Scene) -> anyhow::Result<()> {
     ensure!(!second.status.success() && output.contains(&user(VICTIM)), "the backup says: {output}");
     ensure!(count_backups(VICTIM + 1)? == before + 1, "another account was not saved: {output}");
     scene.wait_for_bystanders()
+}
+
+/// More commands for the user than there are threads for commands, and the deletion of the account.
+pub(super) fn commands_in_hung_home(scene: &Scene) -> anyhow::Result<()> {
+    let server = scene.server;
+    let run = |words: &[&str], number| {
+        let output = command(server, &[words, &[&user(number)]].concat())?;
+        ensure!(output.status.code() != Some(TIMED_OUT), "`roost {}` hangs", words.join(" "));
+        ensure!(output.status.success() == (number != VICTIM), "{words:?} for {}: {output:?}", user(number));
+        Ok(())
+    };
+    for number in [VICTIM, VICTIM + 1] {
+        server.deliver(number, b"Subject: before\r\n\r\n")?;
+    }
+    let hung = HungHome::of(server, VICTIM)?;
+
+    for _ in 0..scene.between(9, 12) {
+        run(&["journal", "show"], VICTIM)?;
+    }
+    run(&["account", "delete", "--yes"], VICTIM)?;
+    run(&["journal", "show"], VICTIM + 1)?;
+    run(&["account", "delete", "--yes"], VICTIM + 1)?;
+    scene.wait_for_bystanders()?;
+
+    hung.heal(server)?;
+    check_recovered(server, VICTIM)
 }
 
 pub(super) fn unreadable_home(scene: &Scene) -> anyhow::Result<()> {

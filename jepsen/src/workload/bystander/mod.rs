@@ -49,6 +49,10 @@ const fn mounting(name: &'static str, run: fn(&Scene) -> anyhow::Result<()>) -> 
     Trouble { name, mounts: true, prepare: |setup, _| homes::allow_mounts(setup), run }
 }
 
+const fn computing(name: &'static str, run: fn(&Scene) -> anyhow::Result<()>) -> Trouble {
+    Trouble { name, mounts: false, prepare: requests::use_one_thread, run }
+}
+
 pub const TROUBLES: &[Trouble] = &[
     mounting("hung-home", homes::hung_home),
     mounting("hung-homes", homes::hung_homes),
@@ -57,6 +61,7 @@ pub const TROUBLES: &[Trouble] = &[
         prepare: |setup, _| homes::allow_backups(setup),
         ..mounting("backup", homes::backup_with_hung_home)
     },
+    mounting("commands", homes::commands_in_hung_home),
     plain("unreadable-home", homes::unreadable_home),
     plain("login-storm", crowds::login_storm),
     plain("first-logins", crowds::first_logins),
@@ -64,6 +69,12 @@ pub const TROUBLES: &[Trouble] = &[
     plain("mass-expunge", requests::mass_expunge),
     plain("stalled-readers", requests::stalled_readers),
     Trouble { prepare: requests::serve_jmap, ..plain("dear-jmap", requests::dear_jmap) },
+    computing("dear-imap", requests::dear_imap),
+    computing("busy-imap", requests::busy_imap),
+    computing("pipelined-imap", requests::pipelined_imap),
+    computing("long-headers", requests::long_headers),
+    computing("dear-references", requests::dear_references),
+    computing("kicked-searches", requests::kicked_searches),
     Trouble {
         prepare: neighbours::use_silent_servers,
         ..plain("silent-servers", neighbours::silent_servers)

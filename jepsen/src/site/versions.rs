@@ -15,7 +15,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use testkit::wait;
 
-use super::{Options, Site, SiteWorkload, digests, lease_seconds};
+use super::{Options, Site, SiteWorkload, digests, layout, lease_seconds};
 use crate::checker;
 use crate::hosts::HostNumber;
 use crate::nemesis::{self, Kind};
@@ -65,6 +65,7 @@ pub fn run(side: &VersionsArgs) -> anyhow::Result<String> {
     }
     let mut site =
         Site::start_with_binary(&options, Some(&previous)).context("cannot start the previous release")?;
+    site.wait_until_refilled()?;
     site.arena.use_mta_timeout();
     let mut wrong = Vec::new();
     let steps = site.roll_versions(side, &options, &previous, &mut wrong);
@@ -96,6 +97,15 @@ pub fn run(side: &VersionsArgs) -> anyhow::Result<String> {
 }
 
 impl Site {
+    /// A site that began empty defers mail for an account that is arriving, until its peer has once sent everything. An
+    /// early partition would keep it in that state, which a site that is due for an upgrade has long left.
+    fn wait_until_refilled(&self) -> anyhow::Result<()> {
+        let is_refilling =
+            |node| layout::mail(self.dir(), self.site_of(node)).join(".roost/refilling").exists();
+        wait::until(2 * READY_TIMEOUT, || (!self.nodes().any(is_refilling)).then_some(()))
+            .context("the new sites do not finish their refill")
+    }
+
     /// Replaces the binaries node by node while clients run and accounts move. Returns the number of
     /// restarts.
     fn roll_versions(

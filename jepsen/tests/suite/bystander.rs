@@ -57,6 +57,7 @@ troubles! {
     result_references_stay_within_their_budget: "dear-references",
     a_search_ends_with_its_session: "kicked-searches",
     a_silent_webhook_and_mta_stop_nobody_else: "silent-servers",
+    a_silent_search_server_stops_nobody: "silent-search",
     silent_http_connections_leave_descriptors_for_mail: "silent-monitors",
 }
 

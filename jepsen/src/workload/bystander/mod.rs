@@ -79,6 +79,7 @@ pub const TROUBLES: &[Trouble] = &[
         prepare: neighbours::use_silent_servers,
         ..plain("silent-servers", neighbours::silent_servers)
     },
+    Trouble { prepare: neighbours::use_silent_search, ..plain("silent-search", neighbours::silent_search) },
     Trouble { prepare: neighbours::allow_few_files, ..plain("silent-monitors", neighbours::silent_monitors) },
 ];
 

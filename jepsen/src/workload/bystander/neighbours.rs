@@ -43,6 +43,28 @@ pub(super) fn silent_servers(scene: &Scene) -> anyhow::Result<()> {
     Ok(())
 }
 
+pub(super) fn use_silent_search(setup: &mut Setup, addresses: &Addresses) {
+    let Ok(silent) = addresses.silent.local_addr() else { return };
+    setup.sections = format!("[search]\nengine = \"opensearch\"\nurl = \"http://{silent}\"\n");
+}
+
+/// Every search asks the silent server or does without it, and still finds its message.
+pub(super) fn silent_search(scene: &Scene) -> anyhow::Result<()> {
+    let search = |index| {
+        scene.server.deliver(VICTIM + index, b"Subject: one\r\n\r\nneedle\r\n")?;
+        let mut imap = scene.server.imap(VICTIM + index)?;
+        imap.select("INBOX")?;
+        imap.uid_search("BODY needle")
+    };
+    for found in testkit::client::in_parallel(scene.between(15, 20), search) {
+        ensure!(found?.len() == 1, "a search lacks its message");
+    }
+
+    scene.addresses.silent.set_nonblocking(true)?;
+    ensure!(scene.addresses.silent.accept().is_ok(), "the search server was never asked");
+    scene.wait_for_bystanders()
+}
+
 pub(super) fn allow_few_files(setup: &mut Setup, _: &Addresses) {
     setup.wrapper = vec!["prlimit".to_owned(), format!("--nofile={FILES_MAX}")];
 }

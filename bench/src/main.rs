@@ -124,21 +124,7 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let scale = arguments.messages.map_or(Scale::FULL, Scale::at_most);
     if arguments.list {
-        ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
-        println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
-        println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
-        println!("{:<18} {}", jmap::NAME, jmap::ABOUT);
-        println!("{:<18} {}", team::NAME, team::ABOUT);
-        println!("{:<18} {}", account_catalog::NAME, account_catalog::ABOUT);
-        println!("{:<18} {}", backup::NAME, backup::ABOUT);
-        println!("{:<18} {}", life_cycle::NAME, life_cycle::ABOUT);
-        println!("{:<18} {}", storage::NAME, storage::ABOUT);
-        println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
-        println!("{:<18} {}", provider::NAME, provider::ABOUT);
-        println!("{:<18} {}", provider::many_accounts::NAME, provider::many_accounts::ABOUT);
-        for axis in &growth::AXES {
-            println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
-        }
+        list_loads(scale);
         return Ok(());
     }
     let only = arguments.only.as_deref().unwrap_or_default();
@@ -161,6 +147,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     if only.starts_with(provider::NAME) {
         return provider::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages);
+    }
+    if only == provider::catch_up::NAME {
+        return provider::catch_up::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
     }
     if only == account_catalog::NAME {
         return account_catalog::measure(Stores::open(&arguments.data)?.path());
@@ -220,6 +209,25 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     print!("{}", markdown::page(&results)?);
     if only.is_empty() && !arguments.quick { measure_growth(arguments, only, &stores) } else { Ok(()) }
+}
+
+fn list_loads(scale: Scale) {
+    ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
+    println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
+    println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
+    println!("{:<18} {}", jmap::NAME, jmap::ABOUT);
+    println!("{:<18} {}", team::NAME, team::ABOUT);
+    println!("{:<18} {}", account_catalog::NAME, account_catalog::ABOUT);
+    println!("{:<18} {}", backup::NAME, backup::ABOUT);
+    println!("{:<18} {}", life_cycle::NAME, life_cycle::ABOUT);
+    println!("{:<18} {}", storage::NAME, storage::ABOUT);
+    println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
+    println!("{:<18} {}", provider::NAME, provider::ABOUT);
+    println!("{:<18} {}", provider::many_accounts::NAME, provider::many_accounts::ABOUT);
+    println!("{:<18} {}", provider::catch_up::NAME, provider::catch_up::ABOUT);
+    for axis in &growth::AXES {
+        println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
+    }
 }
 
 fn measure_growth(arguments: &Arguments, only: &str, stores: &Stores) -> anyhow::Result<()> {

@@ -100,7 +100,7 @@ fn restart(deployment: &mut Deployment) -> Result<String> {
     Ok(format!("{stop_s:.1} | {agree_s:.1} | {opened} | {}", idle_wakeups(deployment.node(0))?))
 }
 
-fn wait_until_agreed(deployment: &Deployment) -> Result<()> {
+pub(super) fn wait_until_agreed(deployment: &Deployment) -> Result<()> {
     if deployment.remote().is_none() {
         return Ok(());
     }

@@ -3,6 +3,7 @@
 //! Roost is compared with itself, at two numbers of accounts and in three deployments. The day is compressed:
 //! clients do not pause, and deliveries and polls run one after the other so that their costs can be told apart.
 
+pub(crate) mod catch_up;
 mod link;
 pub(crate) mod many_accounts;
 mod nodes;

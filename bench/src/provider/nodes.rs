@@ -111,6 +111,14 @@ impl Deployment {
         run_at(self.remote().context("no second site")?, words).map(drop)
     }
 
+    /// Stops the second site for the time of `work`.
+    pub(super) fn without_remote(&mut self, work: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
+        let remote = self.site().len();
+        self.nodes.get_mut(remote).context("no second site")?.stop()?;
+        work(self)?;
+        self.nodes[remote].launch()
+    }
+
     pub(super) fn restart(&mut self) -> Result<()> {
         self.nodes.iter_mut().try_for_each(Server::launch)?;
         self.nodes.iter_mut().try_for_each(Server::wait_ready)

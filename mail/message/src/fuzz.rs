@@ -16,8 +16,14 @@ pub fn message(data: &[u8]) {
     assert!(wire::is_wire(&wire));
     assert_eq!(wire::wire_size(data), wire.len() as u64);
     check_wire(&wire, &Limits::default());
-    let tight =
-        Limits { depth_max: 3, parts_max: 5, header_bytes_max: 200, value_bytes_max: 20, addresses_max: 2 };
+    let tight = Limits {
+        depth_max: 3,
+        parts_max: 5,
+        tree_bytes_max: 3000,
+        header_bytes_max: 200,
+        value_bytes_max: 20,
+        addresses_max: 2,
+    };
     check_wire(&wire, &tight);
     // The invariants must also hold for input that is not in wire form.
     check_wire(data, &Limits::default());

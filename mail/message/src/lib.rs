@@ -20,6 +20,7 @@ pub mod collation;
 pub mod date;
 pub mod decode;
 mod envelope;
+mod footprint;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod header;
@@ -56,6 +57,8 @@ pub struct Limits {
     pub depth_max: usize,
     /// Maximum total number of parts. Later boundary delimiters are treated as text.
     pub parts_max: usize,
+    /// The memory of the parts from which on no further part is begun.
+    pub tree_bytes_max: usize,
     /// Maximum number of octets scanned for fields in each header.
     pub header_bytes_max: usize,
     /// Maximum number of octets interpreted in each field value.
@@ -69,6 +72,7 @@ impl Default for Limits {
         Self {
             depth_max: 100,
             parts_max: 10_000,
+            tree_bytes_max: 8 << 20,
             header_bytes_max: 16 << 20,
             value_bytes_max: 256 << 10,
             addresses_max: 10_000,

@@ -6,10 +6,9 @@
 
 use memchr::memchr_iter;
 
-use crate::header;
 use crate::mime::{ContentType, MimeBuilder};
 use crate::source::{PIECE_BYTES_MIN, Source};
-use crate::{Content, Envelope, Limits, Message, Mime, MimePart, Span};
+use crate::{Content, Envelope, Limits, Message, Mime, MimePart, Span, footprint, header};
 
 /// Parses a message in wire form. Never fails, even for malformed mail.
 pub fn parse(mut wire: &[u8], limits: &Limits) -> Message {
@@ -26,6 +25,7 @@ pub fn parse_source(source: &mut dyn Source, limits: &Limits) -> Message {
         stack: Vec::new(),
         watched: 0,
         parts: 0,
+        tree_bytes: 0,
     };
     parser.open(ContentType::text_plain());
     parser.read_lines();
@@ -130,6 +130,8 @@ struct Parser<'a> {
     watched: usize,
     /// Number of parts so far. A multipart's first child is counted in advance, because it always has one.
     parts: usize,
+    /// The memory of the parts so far.
+    tree_bytes: usize,
 }
 
 /// A line that matches the boundary of an open multipart.
@@ -178,8 +180,12 @@ impl Parser<'_> {
         }
     }
 
+    fn has_room_for_parts(&self) -> bool {
+        self.parts < self.limits.parts_max && self.tree_bytes < self.limits.tree_bytes_max
+    }
+
     fn read_lines(&mut self) {
-        while self.parts < self.limits.parts_max
+        while self.has_room_for_parts()
             && self.watched > 0
             && let Some(line) = self.peek()
         {
@@ -254,6 +260,7 @@ impl Parser<'_> {
             let (fields, body_start) = self.read_header(start);
             let mut envelope = is_message.then(Envelope::default);
             let mut mime = self.interpret(&fields, default, envelope.as_mut());
+            self.tree_bytes += footprint::of_header(&mime, envelope.as_ref());
             let inside = self.classify(&mut mime);
 
             let embeds = matches!(inside, OpenContent::Message(_));
@@ -314,7 +321,7 @@ impl Parser<'_> {
         if !compound {
             return OpenContent::Leaf;
         }
-        if self.stack.len() + 1 >= self.limits.depth_max || self.parts >= self.limits.parts_max {
+        if self.stack.len() + 1 >= self.limits.depth_max || !self.has_room_for_parts() {
             // Report the part as opaque data, because IMAP cannot describe a multipart without children.
             mime.content_type = ContentType::opaque();
             return OpenContent::Leaf;
@@ -473,6 +480,21 @@ mod tests {
         let message = parsed(&wire);
         assert_eq!(children(&message.root).len() + 1, Limits::default().parts_max);
         assert_eq!(message.root.body.end(), wire.len() as u64);
+    }
+
+    #[test]
+    fn the_memory_of_all_parts_is_limited() {
+        let addresses = format!("--b\r\n\r\nFrom: {}\r\n\r\n", "a,".repeat(2000));
+        let params: String = (0..250).map(|number| format!(";p{number}=v")).collect();
+        let params = format!("--b\r\nContent-Type: a/b{params}\r\n\r\n");
+
+        for (part, count) in [(addresses, 40), (params, 900)] {
+            let wire = format!("Content-Type: multipart/digest; boundary=b\r\n\r\n{}", part.repeat(count));
+            let root = parsed(&wire).root;
+            assert!(root.memory_bytes() < Limits::default().tree_bytes_max * 5 / 4);
+            assert!((5..count).contains(&children(&root).len()));
+            assert_eq!(children(&root).last().unwrap().body.end(), wire.len() as u64, "no text is lost");
+        }
     }
 
     #[test]

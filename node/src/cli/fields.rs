@@ -198,7 +198,7 @@ impl FetchSource<'_> {
 
     fn describe(&self, fields: Fields) -> Result<CachedFields, AdminError> {
         let message = std::slice::from_ref(self.message);
-        let described = self.reader.fetch_fields(time::wall(), self.view.id, message, fields).pop();
+        let described = self.reader.fetch_fields(time::wall(), self.view.id, message, fields).next();
         described
             .unwrap_or(Err(account::ReadError::Gone))
             .map_err(|error| unreadable(self.name, self.message, error))

@@ -22,6 +22,7 @@ pub mod thread_id;
 mod window;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use message::binary::DecodedLayout;
@@ -47,6 +48,9 @@ use window::Window;
 
 /// A cache record larger than this stays decoded in memory while its message is downloaded.
 const DECODED_BYTES_MIN: usize = 8 << 10;
+
+/// The memory at which one round of fetching fields stops, for the cached ones and for the newly parsed ones each.
+pub const FIELDS_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum bytes of a message that are parsed and searched. The rest is still served.
 const PARSE_BYTES_MAX: usize = 256 << 20;
@@ -165,8 +169,28 @@ impl Reader {
         all
     }
 
-    /// Returns the wanted fields of each message. Cache misses are read from the files in parallel.
-    pub fn fetch_fields(
+    /// Returns the wanted fields of each message. They are read in rounds of bounded memory, so do not collect them.
+    pub fn fetch_fields<'a>(
+        &'a self,
+        now: Now,
+        mailbox: MailboxId,
+        mut messages: &'a [MessageView],
+        wanted: Fields,
+    ) -> impl Iterator<Item = Result<CachedFields, ReadError>> + 'a {
+        let round = move || {
+            if messages.is_empty() {
+                return None;
+            }
+            let first = self.fetch_first_fields(now, mailbox, messages, wanted);
+            messages = &messages[first.len()..];
+            Some(first)
+        };
+        std::iter::from_fn(round).flatten()
+    }
+
+    /// Returns the wanted fields of at least the first message, and of as many as [`FIELDS_BYTES_MAX`] allows. Cache
+    /// misses are read from the files in parallel.
+    pub fn fetch_first_fields(
         &self,
         now: Now,
         mailbox: MailboxId,
@@ -192,10 +216,7 @@ impl Reader {
         };
 
         let mut read = self.read(now, mailbox, &unknown.map(to_read).collect::<Vec<_>>()).into_iter();
-        known
-            .into_iter()
-            .filter_map(|known| known.filter(is_enough).map(Ok).or_else(|| read.next()))
-            .collect()
+        known.into_iter().map_while(|known| known.filter(is_enough).map(Ok).or_else(|| read.next())).collect()
     }
 
     /// Caches what a message's header can answer. After a failure, the next request reads the message.
@@ -206,7 +227,7 @@ impl Reader {
         }
     }
 
-    /// Returns each message's cached fields, complete or not, and the fields worth caching.
+    /// Returns the first messages' cached fields, complete or not, and the fields worth caching.
     fn lookup_cached(
         &self,
         now: Now,
@@ -243,35 +264,24 @@ impl Reader {
         (known, worth)
     }
 
-    /// Extracts the fields of each message from its file, and caches them.
+    /// Extracts the fields of the first messages from their files, and caches them.
     fn read(&self, now: Now, mailbox: MailboxId, all: &[ToRead<'_>]) -> Vec<Result<CachedFields, ReadError>> {
-        let whole = all.iter().filter(|one| one.fields.intersects(Fields::OF_BODY));
-        let read = parallel::map(all, whole.map(|one| one.message.wire_size).sum(), |one| {
-            let ToRead { message, fields, body } = one;
-            let (header, parsed, preview) = if fields.intersects(Fields::OF_BODY) {
-                let mut window = self.window(mailbox, message)?;
-                let limits = Limits::default();
-                let parsed = message::parse_source(&mut window, &limits);
-                let header = window.copy(parsed.root.header, limits.header_bytes_max);
-                let preview = cache::record::preview_if_wanted(Some(&parsed), *fields, &mut window);
-                window.checked((header, Some(parsed), preview))?
-            } else {
-                (self.header(mailbox, message)?, None, String::new())
-            };
+        let bytes = AtomicUsize::new(0);
+        let extract_within_budget = |(position, one): &(usize, &ToRead<'_>)| {
+            if *position > 0 && bytes.load(Ordering::Relaxed) >= FIELDS_BYTES_MAX {
+                return None;
+            }
+            let extracted = self.extract(now, mailbox, one);
+            bytes.fetch_add(extracted.as_ref().map_or(0, CachedFields::memory_bytes), Ordering::Relaxed);
+            Some(extracted)
+        };
 
-            let described = CachedFields::from_parsed(
-                &header,
-                parsed,
-                &preview,
-                message.wire_size,
-                *fields,
-                day(now.unix_s()),
-            );
-            Ok(match body {
-                Some(body) => described.with_body_of(body),
-                None => described,
-            })
-        });
+        let whole = all.iter().filter(|one| one.fields.intersects(Fields::OF_BODY));
+        let octets = whole.map(|one| one.message.wire_size).sum();
+        let numbered: Vec<_> = all.iter().enumerate().collect();
+        // Each thread can pass the budget by one message.
+        let read = parallel::map_within(parallel::THREADS_MAX, &numbered, octets, extract_within_budget);
+        let read: Vec<_> = read.into_iter().map_while(|extracted| extracted).collect();
 
         let new =
             || all.iter().zip(&read).filter_map(|(one, read)| Some((one.message.entry, read.as_ref().ok()?)));
@@ -281,6 +291,28 @@ impl Reader {
             }
         }
         read
+    }
+
+    fn extract(&self, now: Now, mailbox: MailboxId, one: &ToRead<'_>) -> Result<CachedFields, ReadError> {
+        let ToRead { message, fields, body } = one;
+        let (header, parsed, preview) = if fields.intersects(Fields::OF_BODY) {
+            let mut window = self.window(mailbox, message)?;
+            let limits = Limits::default();
+            let parsed = message::parse_source(&mut window, &limits);
+            let header = window.copy(parsed.root.header, limits.header_bytes_max);
+            let preview = cache::record::preview_if_wanted(Some(&parsed), *fields, &mut window);
+            window.checked((header, Some(parsed), preview))?
+        } else {
+            (self.header(mailbox, message)?, None, String::new())
+        };
+
+        let today = day(now.unix_s());
+        let described =
+            CachedFields::from_parsed(&header, parsed, &preview, message.wire_size, *fields, today);
+        Ok(match body {
+            Some(body) => described.with_body_of(body),
+            None => described,
+        })
     }
 
     /// Returns, for each message, a header with at least the wanted fields. A header that is too long for the cache is
@@ -319,10 +351,9 @@ impl Reader {
         if wanted == Fields::NONE {
             return vec![Ok(Some(Bytes::new())); messages.len()];
         }
-        self.fetch_fields(now, mailbox, messages, wanted)
-            .into_iter()
-            .map(|cached| Ok(cached?.header(wanted)))
-            .collect()
+        // A copy does not keep the rest of its record in memory.
+        let header = |cached: CachedFields| cached.header(wanted).as_deref().map(Bytes::copy_from_slice);
+        self.fetch_fields(now, mailbox, messages, wanted).map(|cached| cached.map(header)).collect()
     }
 
     /// The messages' sort values, if all are available without I/O.

@@ -13,7 +13,7 @@ const HELPERS_MAX: usize = 16;
 const FILES_PER_THREAD: usize = 64;
 /// Maximum threads that the file count alone justifies. Without I/O waits, more would cost more than they
 /// save.
-const THREADS_MAX: usize = 6;
+pub(super) const THREADS_MAX: usize = 6;
 const BYTES_PER_THREAD: u64 = 1 << 20;
 
 static HELPERS: AtomicUsize = AtomicUsize::new(0);

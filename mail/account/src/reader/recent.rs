@@ -23,8 +23,6 @@ const ACCOUNT_BYTES_MAX: usize = 256 << 10;
 const SMALL_BYTES_MAX: usize = ACCOUNT_BYTES_MAX / 4;
 /// Memory budget for all large records.
 const LARGE_BYTES_MAX: usize = 32 << 20;
-/// Approximate ratio of memory use to encoded size. A MIME tree consists of many small allocations.
-const MEMORY_FACTOR: usize = 4;
 
 static LARGE: LazyLock<Mutex<Queue>> = LazyLock::new(Mutex::default);
 
@@ -54,7 +52,7 @@ impl RecentFields {
         let key = (self.account, entry);
         LARGE.lock().remove(key);
         self.small.lock().remove(key);
-        match weight(described) <= SMALL_BYTES_MAX {
+        match described.memory_bytes() <= SMALL_BYTES_MAX {
             true => self.small.lock().push(key, described, ACCOUNT_BYTES_MAX),
             false => LARGE.lock().push(key, described, LARGE_BYTES_MAX),
         }
@@ -74,26 +72,23 @@ struct Queue {
 impl Queue {
     fn push(&mut self, key: Key, described: &CachedFields, bytes_max: usize) {
         self.remove(key);
-        while self.bytes + weight(described) > bytes_max
+        let bytes = described.memory_bytes();
+        while self.bytes + bytes > bytes_max
             && let Some(oldest) = self.order.pop_front()
         {
-            self.bytes -= self.known.remove(&oldest).as_ref().map_or(0, weight);
+            self.bytes -= self.known.remove(&oldest).as_ref().map_or(0, CachedFields::memory_bytes);
         }
         self.known.insert(key, described.clone());
         self.order.push_back(key);
-        self.bytes += weight(described);
+        self.bytes += bytes;
     }
 
     fn remove(&mut self, key: Key) {
         if let Some(old) = self.known.remove(&key) {
             self.order.retain(|other| *other != key);
-            self.bytes -= weight(&old);
+            self.bytes -= old.memory_bytes();
         }
     }
-}
-
-fn weight(described: &CachedFields) -> usize {
-    described.record().len() * MEMORY_FACTOR
 }
 
 #[cfg(test)]
@@ -113,7 +108,7 @@ mod tests {
     #[test]
     fn the_oldest_records_are_evicted_and_the_newest_is_always_kept() {
         let (mut queue, small) = (Queue::default(), cached_fields(1));
-        let bytes_max = 3 * weight(&small);
+        let bytes_max = 3 * small.memory_bytes();
         for number in [0, 1, 2, 1, 3] {
             queue.push((0, entry(number)), &small, bytes_max);
         }

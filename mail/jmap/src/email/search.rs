@@ -71,7 +71,7 @@ impl Search {
             if let Some(found) = &mut self.with_attachment {
                 collect(unsearched(view, since), found, |batch| {
                     let parts = reader.fetch_fields(host.now(), view.id, batch, Fields::PARTS);
-                    parts.into_iter().map(|cached| Ok(has_attachment(&cached?))).collect()
+                    parts.map(|cached| Ok(has_attachment(&cached?))).collect()
                 })?;
             }
         }

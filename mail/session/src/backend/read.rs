@@ -13,7 +13,8 @@ use crate::Description;
 /// A read of message data, served from the cache if possible and otherwise from the message file.
 #[derive(Debug)]
 pub enum Read {
-    /// Get the given fields of each message, in the order of `messages`.
+    /// Get the given fields of each message, in the order of `messages`. If they take much memory, the reply covers
+    /// only the first messages, but at least one.
     Describe { mailbox: MailboxId, messages: Vec<MessageView>, fields: account::Fields },
     /// Read up to `length` bytes of a message in wire format, starting at `offset`. Sequential reads of one
     /// message are cheap.

@@ -97,6 +97,11 @@ impl Fetch {
         self.line.as_ref().is_some_and(|line| line.is_begun())
     }
 
+    /// Whether the last reply of the backend has stopped short of the next message.
+    fn lacks_next_description(&self) -> bool {
+        self.plan.fields != Fields::NONE && self.batch.front().is_some_and(|next| next.description.is_none())
+    }
+
     fn sync_mode(&self) -> UpdateMode {
         UpdateMode::of_message_command(self.uid)
     }
@@ -265,6 +270,8 @@ impl Imap {
 
             if let Some(line) = fetch.line.take() {
                 self.write_line(&mut fetch, *line);
+            } else if fetch.lacks_next_description() {
+                self.describe_batch(&mut fetch);
             } else if fetch.plan.sends_whole()
                 && let Some(messages) = prefetch::next(&fetch.batch)
             {
@@ -481,12 +488,12 @@ impl Imap {
                 self.describe_batch(&mut fetch);
             }
             (FetchWait::Descriptions, BackendReply::Read(ReadReply::Described(answers))) => {
-                let batch = std::mem::take(&mut fetch.batch);
-                if answers.len() != batch.len() {
+                let mut batch = std::mem::take(&mut fetch.batch).into_iter();
+                if !(1..=batch.len()).contains(&answers.len()) {
                     return self.fail("wrong number of message descriptions in backend reply".to_owned());
                 }
 
-                for (mut message, answer) in batch.into_iter().zip(answers) {
+                for (answer, mut message) in answers.into_iter().zip(&mut batch) {
                     match answer {
                         Ok(description) => {
                             message.description = Some(description);
@@ -495,6 +502,7 @@ impl Imap {
                         Err(why) => fetch.failed(&why),
                     }
                 }
+                fetch.batch.extend(batch);
             }
             (FetchWait::Layout(span), BackendReply::Read(ReadReply::Layout(layout))) => {
                 match (layout, fetch.line.take().zip(self.selected())) {

@@ -82,6 +82,27 @@ fn envelope_and_structure_come_from_the_description() {
 }
 
 #[test]
+fn messages_that_a_reply_leaves_out_are_described_later() {
+    let mut world = two();
+    world.descriptions_max = 1;
+    check_in(
+        &mut world,
+        "
+        C: c FETCH 1:2 BODY.PEEK[HEADER.FIELDS (Subject)]
+        S: * 1 FETCH (BODY[HEADER.FIELDS (Subject)] {16}
+        S: Subject: one
+        S: 
+        S: )
+        S: * 2 FETCH (BODY[HEADER.FIELDS (Subject)] {16}
+        S: Subject: two
+        S: 
+        S: )
+        S: c OK Fetch completed
+        ",
+    );
+}
+
+#[test]
 fn an_uncached_header_is_read_and_filtered() {
     let mut world = two();
     world.headers_uncached = true;

@@ -68,10 +68,7 @@ impl Inbox {
     fn fetch(&self, fields: Fields) -> usize {
         self.files_for(|reader, mailbox, messages| {
             let described = reader.fetch_fields(self.world.now, mailbox, messages, fields);
-            assert_eq!(
-                described.into_iter().filter(|one| one.as_ref().unwrap().has(fields)).count(),
-                messages.len()
-            );
+            assert_eq!(described.filter(|one| one.as_ref().unwrap().has(fields)).count(), messages.len());
         })
     }
 
@@ -113,6 +110,23 @@ fn sort_thread_and_header_search_share_cached_fields() {
     assert_eq!(inbox.fetch(Fields::STRUCTURE), 150, "this field was not cached");
     assert_eq!(inbox.search(&header("Subject", "number 7.")), (vec![7], 0), "and the rest is still there");
     assert_eq!([Fields::ENVELOPE, Fields::STRUCTURE].map(|fields| inbox.fetch(fields)), [150, 0]);
+}
+
+#[test]
+fn large_structures_are_fetched_in_rounds_of_bounded_memory() {
+    // The records of the first size fit into the cache, and those of the second do not.
+    for (parts, count) in [(500, 40), (3000, 8)] {
+        let parts = "--b\r\n\r\n".repeat(parts);
+        let text = format!("parts\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n{parts}");
+        let inbox = Inbox::of(&vec![text; count]);
+        for _ in 0..2 {
+            inbox.files_for(|reader, mailbox, messages| {
+                let round = reader.fetch_first_fields(inbox.world.now, mailbox, messages, Fields::PARTS);
+                assert!((1..count).contains(&round.len()), "{} of {count}", round.len());
+            });
+            inbox.fetch(Fields::PARTS);
+        }
+    }
 }
 
 #[test]

@@ -453,8 +453,11 @@ fn searches_look_into_headers_and_bodies() {
     let both = Query::And(vec![Query::Body("this".to_owned()), Query::Not(Box::new(subject("plain")))]);
     assert_eq!(found(both), [true, false]);
     assert_eq!(found(Query::ModSeqFrom(ModSeq(1))), [true, true]);
-    let described =
-        reader.fetch_fields(world.now, view.id, &messages[1..], crate::Fields::HEADER).remove(0).unwrap();
+    let described = reader
+        .fetch_fields(world.now, view.id, &messages[1..], crate::Fields::HEADER)
+        .next()
+        .unwrap()
+        .unwrap();
     assert_eq!(described.header(crate::Fields::HEADER).as_deref(), Some(&b"Subject: plain\r\n\r\n"[..]));
 }
 

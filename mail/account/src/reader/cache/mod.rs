@@ -15,7 +15,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bincode::Options;
-use bytes::Bytes;
 use model::EntryId;
 use nfs_compat::Fs;
 use parking_lot::{Mutex, MutexGuard};
@@ -23,6 +22,7 @@ use store::heal::Healed;
 use store::index::cache::Cache;
 
 use crate::api::now::Now;
+use crate::reader::FIELDS_BYTES_MAX;
 use crate::reader::cache::fields::Fields;
 use crate::reader::cache::record::CachedFields;
 use crate::snapshot::MessageView;
@@ -32,6 +32,8 @@ pub(crate) use decisions::Day;
 
 /// The key under which the caching decisions are stored. No message has this id.
 const DECISIONS: EntryId = EntryId::from_bytes([0; EntryId::BYTES]);
+/// A record has at most 64 KiB, so this bounds what a lookup reads beyond its budget.
+const RECORDS_PER_READ: usize = 128;
 
 /// The field cache of one account.
 pub struct FieldCache {
@@ -52,18 +54,15 @@ impl FieldCache {
     }
 
     /// Returns each message's cached fields, even if they do not cover the wanted ones, and the fields worth
-    /// caching for messages read now. Also updates the caching decisions.
+    /// caching for messages read now. Also updates the caching decisions. Stops after the message with which the
+    /// fields reach [`FIELDS_BYTES_MAX`].
     pub(crate) fn lookup(
         &self,
         now: Now,
         messages: &[MessageView],
         wanted: Fields,
     ) -> (Vec<Option<CachedFields>>, Fields) {
-        let records = self.file.get_all(messages.iter().map(|message| message.entry));
-        let read = |(record, message): (Option<Bytes>, &MessageView)| {
-            CachedFields::read(record?, message.wire_size, wanted.intersects(Fields::PARTS))
-        };
-        let known: Vec<_> = records.into_iter().zip(messages).map(read).collect();
+        let known = self.decode_first(messages, wanted);
 
         let today = day(now.unix_s());
         let is_old = |message: &MessageView| today.saturating_sub(day(message.save_date)) >= NEW_DAYS;
@@ -81,6 +80,25 @@ impl FieldCache {
             self.save_decisions(decisions);
         }
         (known, decisions.fields_to_keep(today, today))
+    }
+
+    fn decode_first(&self, messages: &[MessageView], wanted: Fields) -> Vec<Option<CachedFields>> {
+        let records = messages
+            .chunks(RECORDS_PER_READ)
+            .flat_map(|some| self.file.get_all(some.iter().map(|message| message.entry)));
+        let with_parts = wanted.intersects(Fields::PARTS);
+
+        let mut known = Vec::with_capacity(messages.len());
+        let mut bytes = 0;
+        for (record, message) in records.zip(messages) {
+            let fields = record.and_then(|record| CachedFields::read(record, message.wire_size, with_parts));
+            bytes += fields.as_ref().map_or(0, CachedFields::memory_bytes);
+            known.push(fields);
+            if bytes >= FIELDS_BYTES_MAX {
+                break;
+            }
+        }
+        known
     }
 
     /// Stores records. Returns whether all of them were stored.

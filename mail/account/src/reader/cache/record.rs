@@ -193,6 +193,11 @@ impl CachedFields {
         &self.record
     }
 
+    /// The approximate memory of the record and its decoded MIME tree.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.record.len() + self.parts.as_deref().map_or(0, MimePart::memory_bytes)
+    }
+
     /// The fields that were extracted.
     pub(crate) fn fields(&self) -> Fields {
         self.head.fields

@@ -54,6 +54,8 @@ pub(crate) struct World {
     pub(crate) gone: BTreeSet<Uid>,
     pub(crate) short: BTreeSet<Uid>,
     pub(crate) headers_uncached: bool,
+    /// How many messages one reply describes.
+    pub(crate) descriptions_max: usize,
     pub(crate) read_duration: Duration,
     /// External deliveries that the next scan finds.
     pub(crate) unobserved: Vec<(MailboxName, Vec<u8>)>,
@@ -156,6 +158,7 @@ impl World {
             gone: BTreeSet::new(),
             short: BTreeSet::new(),
             headers_uncached: false,
+            descriptions_max: usize::MAX,
             read_duration: Duration::ZERO,
             unobserved: Vec::new(),
             spool_full: false,

@@ -17,7 +17,7 @@ impl World {
                     let fields = if self.headers_uncached { without_header } else { fields };
                     Ok(Description::new(wire, wire.len() as u64, fields, 0))
                 };
-                ReadReply::Described(messages.iter().map(describe).collect())
+                ReadReply::Described(messages.iter().take(self.descriptions_max).map(describe).collect())
             }
             Read::Octets { message, offset, length, .. } => {
                 let octets = self.body(&message).map(|body| {

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use account::MessageView;
 use account::reader::query::Query;
 use account::reader::search::Searcher;
-use account::reader::{ReadError, Reader};
+use account::reader::{FIELDS_BYTES_MAX, ReadError, Reader};
+use account::{Fields, MessageView};
 use bytes::Bytes;
 use model::MailboxId;
 use session::{BackendReply, Read, ReadFailed, ReadReply, Ticket};
@@ -16,7 +16,7 @@ use store::volume_io::NotRun;
 
 use super::{Backend, BackendFuture, BackendStep, OpenBody, ready};
 use crate::accounts::Account;
-use crate::budgets::shares::ReadCost;
+use crate::budgets::shares::{ReadCost, SessionShare};
 use crate::time;
 use crate::volume::io_pool::IoKind;
 
@@ -31,6 +31,10 @@ fn cost_of(read: &Read) -> ReadCost {
         Read::Octets { length, .. } => (false, (*length).into(), (*length).into()),
         Read::Whole { messages, .. } => (false, size(messages), size(messages)),
         Read::Layout { message, .. } => (false, FIELDS_BYTES, message.wire_size),
+        Read::Describe { messages, fields, .. } if fields.intersects(Fields::STRUCTURE | Fields::PARTS) => {
+            let bytes = messages.len() as u64 * FIELDS_BYTES + size(messages);
+            (false, bytes.min(FIELDS_BYTES_MAX as u64), 0)
+        }
         Read::Describe { messages, .. } => (false, messages.len() as u64 * FIELDS_BYTES, 0),
         Read::Search { messages, query, .. }
             if query.has_key(|key| matches!(key, Query::Body(_) | Query::Text(_))) =>
@@ -49,13 +53,17 @@ fn cost_of(read: &Read) -> ReadCost {
 impl Backend {
     /// Runs a read within the user's budget.
     pub(super) fn read(&mut self, ticket: Ticket, read: Read) -> BackendFuture {
-        let Some(joined) = &self.joined else { return ready(ticket, read_without_account(&read)) };
-        let user = self.guest.as_ref().map_or(&joined.user, |guest| &guest.user);
-        let share =
-            Arc::clone(self.share.get_or_insert_with(|| self.services.shares.join(user, joined.account.id)));
+        let Some(share) = self.share() else { return ready(ticket, read_without_account(&read)) };
         let cost = cost_of(&read);
         let work = self.prepare_read(ticket, read);
         Box::pin(async move { share.run(cost, work).await })
+    }
+
+    /// The session's part of its user's budget. `None` before the login.
+    pub(super) fn share(&mut self) -> Option<Arc<SessionShare>> {
+        let joined = self.joined.as_ref()?;
+        let user = self.guest.as_ref().map_or(&joined.user, |guest| &guest.user);
+        Some(Arc::clone(self.share.get_or_insert_with(|| self.services.shares.join(user, joined.account.id))))
     }
 
     pub(crate) fn release_share(&self) {
@@ -98,7 +106,8 @@ impl Backend {
                 answer(ReadReply::Layout(layout.map_err(not_read).flatten()))
             }),
             Read::Describe { mailbox, messages, fields } => Box::pin(async move {
-                let describe = move |now, messages: &[_]| reader.fetch_fields(now, mailbox, messages, fields);
+                let describe =
+                    move |now, messages: &[_]| reader.fetch_first_fields(now, mailbox, messages, fields);
                 answer(ReadReply::Described(read_each(&account, IoKind::Read, messages, describe).await))
             }),
             Read::Search { mailbox, messages, query } => Box::pin(async move {
@@ -149,7 +158,7 @@ impl Backend {
     }
 }
 
-/// Runs `read` on a volume I/O thread and returns one result per message.
+/// Runs `read` on a volume I/O thread. If it cannot run, each message gets the error.
 async fn read_each<T: Clone + Send + 'static>(
     account: &Account,
     kind: IoKind,

@@ -41,6 +41,8 @@ struct UserBudget {
     reads: Arc<Semaphore>,
     /// While another user is active, body searches take turns, one batch at a time.
     scan: Arc<Semaphore>,
+    /// A Sieve script's regular expressions can take as much memory as all reads, so uploads take turns.
+    compiler: Arc<Semaphore>,
     /// The time at which the bytes read so far are within the rate.
     paid_until: Mutex<Instant>,
 }
@@ -92,6 +94,7 @@ impl Shares {
                 memory_kib,
                 reads,
                 scan,
+                compiler: Arc::new(Semaphore::new(1)),
                 paid_until: Mutex::new(time::now()),
             });
             users.insert(user.to_owned(), Arc::downgrade(&budget));
@@ -165,6 +168,11 @@ impl SessionShare {
         *self.search.lock() = search;
         *self.memory.lock() = memory;
         result
+    }
+
+    /// Waits until no other session of the user compiles a script. Keep the result while compiling.
+    pub async fn compiler_turn(&self) -> Option<OwnedSemaphorePermit> {
+        self.shares.take(&self.budget.compiler, 1).await
     }
 
     /// Leaves half of the processors to other users. A low priority is not enough, because the kernel lets a

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use account::Snapshot;
 use account::access::Sharing;
@@ -43,34 +43,32 @@ type ScriptKey = (Arc<[u8]>, bool);
 
 #[derive(Default)]
 struct ScriptCacheState {
-    scripts: HashMap<ScriptKey, Result<Script, String>>,
+    scripts: HashMap<ScriptKey, Arc<OnceLock<Result<Script, String>>>>,
     bytes: usize,
     regex_bytes: usize,
 }
 
 impl ScriptCache {
-    /// Fails with the script's first error.
+    /// Fails with the script's first error. Deliveries that need the same script at once share one compilation.
     pub(super) fn get(&self, text: &Arc<[u8]>, is_trusted: bool) -> Result<Script, String> {
         let key = (Arc::clone(text), is_trusted);
-        if let Some(known) = self.0.lock().scripts.get(&key) {
-            return known.clone();
-        }
+        let entry = Arc::clone(self.0.lock().scripts.entry(key.clone()).or_default());
+        let compile = || {
+            let script = if is_trusted { sieve::check_trusted(text) } else { sieve::check(text) };
+            let regex_bytes = script.as_ref().map_or(0, Script::regex_bytes);
 
-        let script = if is_trusted { sieve::check_trusted(text) } else { sieve::check(text) };
-        let script =
-            script.map_err(|errors| errors.iter().next().map(ToString::to_string).unwrap_or_default());
-
-        let mut known = self.0.lock();
-        let regex_bytes = script.as_ref().map_or(0, Script::regex_bytes);
-        if known.bytes + text.len() > COMPILED_BYTES_MAX || known.regex_bytes + regex_bytes > REGEX_BYTES_MAX
-        {
-            *known = ScriptCacheState::default();
-        }
-        if known.scripts.insert(key, script.clone()).is_none() {
+            let mut known = self.0.lock();
+            if known.bytes + text.len() > COMPILED_BYTES_MAX
+                || known.regex_bytes + regex_bytes > REGEX_BYTES_MAX
+            {
+                *known = ScriptCacheState::default();
+            }
+            known.scripts.insert(key, Arc::clone(&entry));
             known.bytes += text.len();
             known.regex_bytes += regex_bytes;
-        }
-        script
+            script.map_err(|errors| errors.iter().next().map(ToString::to_string).unwrap_or_default())
+        };
+        entry.get_or_init(compile).clone()
     }
 }
 

@@ -19,7 +19,7 @@ use account::{Refused, Request, Snapshot};
 use auth::{LoginContext, LoginVerdict, SaslExchange, SaslProgress, UserRecord};
 use bytes::Bytes;
 use codec::imap::capability::HiddenCapabilities;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use locking::LeaseState;
 use model::ownership::OwnerNode;
 use model::rights::AclPrincipal;
@@ -38,6 +38,7 @@ use crate::accounts::Account;
 use crate::accounts::maildrop::{MaildropClaimant, MaildropGuard};
 use crate::accounts::observers::removals::PendingRemoval;
 use crate::accounts::registry::usage::SessionGuard;
+use crate::budgets::shares::SessionShare;
 use crate::deliverer::{Deliverer, RecipientBatch, RecipientDelivery, urgency_of};
 use crate::frontend::shared_mailbox::{ActingUser, SharedSessionLinks};
 use crate::services::Services;
@@ -107,7 +108,7 @@ pub struct Backend {
     incoming: Option<Incoming>,
     recipients: Vec<UserRecord>,
     maildrop: Option<MaildropGuard>,
-    share: Option<Arc<crate::budgets::shares::SessionShare>>,
+    share: Option<Arc<SessionShare>>,
     open_body: Option<OpenBody>,
     /// Recipients of the current message whose accounts are on other nodes.
     gathering: Option<Arc<RecipientBatch>>,
@@ -287,12 +288,17 @@ impl Backend {
             BackendRequest::Spool(request) => self.submit_spool(ticket, request).await,
             BackendRequest::Shared(request) => self.submit_shared(ticket, request).await,
             BackendRequest::Delivery(request) => self.submit_delivery(ticket, request),
-            BackendRequest::CheckScript(text) => Some(Box::pin(async move {
-                // CPU-bound, with no volume I/O.
-                let checked = tokio::task::spawn_blocking(move || session::managesieve::check(&text)).await;
-                let checked = checked.unwrap_or_else(|error| Err(error.to_string()));
-                (ticket, BackendStep::Answer(BackendReply::Checked(checked)))
-            })),
+            BackendRequest::CheckScript(text) => {
+                let share = self.share();
+                Some(Box::pin(async move {
+                    let turn = OptionFuture::from(share.as_deref().map(SessionShare::compiler_turn)).await;
+                    // CPU-bound, with no volume I/O.
+                    let check = move || (session::managesieve::check(&text), turn).0;
+                    let checked = tokio::task::spawn_blocking(check).await;
+                    let checked = checked.unwrap_or_else(|error| Err(error.to_string()));
+                    (ticket, BackendStep::Answer(BackendReply::Checked(checked)))
+                }))
+            }
             BackendRequest::LockMaildrop => Some(self.lock_maildrop(ticket)),
         }
     }

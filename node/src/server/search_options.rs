@@ -67,7 +67,7 @@ pub(super) fn indexer(
     keys: &KeyFiles,
     storage: &SiteStorage,
 ) -> Result<Option<TextIndexer>> {
-    Ok(search_engine(config, keys, Arc::clone(&storage.cache_fs))?.map(TextIndexer::start).transpose()?)
+    Ok(search_engine(config, keys, Arc::clone(&storage.cache_fs))?.map(TextIndexer::new))
 }
 
 pub fn webhooks(config: &Config, keys: &KeyFiles) -> Result<Vec<WebhookOptions>> {

@@ -1,7 +1,7 @@
 //! Uses and builds the text indexes of this node's accounts.
 //!
-//! A search that has to scan many bodies starts the indexing of its account. One thread of low priority builds
-//! all indexes, a batch at a time, so a large account does not hold up the others.
+//! A search that has to scan many bodies starts the indexing of its account. The accounts take turns, a batch at a time
+//! and at low priority, so a large one does not hold up the others. One that is stuck loses its turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::accounts::Account;
-use crate::pool::{Pool, Priority};
 use crate::time;
+use crate::volume::io_pool::IoKind;
 
 /// Scanning fewer messages than this costs less than indexing them.
 const BACKLOG_MIN: usize = 32;
@@ -24,26 +24,29 @@ const PAUSE: Duration = Duration::from_secs(30);
 
 pub struct TextIndexer {
     engine: Box<dyn Engine>,
-    thread: Pool,
+    turn: tokio::sync::Mutex<()>,
     runtime: Handle,
     paused_until: Mutex<Option<Instant>>,
 }
 
 impl TextIndexer {
-    pub fn start(engine: Box<dyn Engine>) -> std::io::Result<Self> {
-        Ok(Self {
-            engine,
-            thread: Pool::with_priority("text-index", 1, Priority::Background)?,
-            runtime: Handle::current(),
-            paused_until: Mutex::default(),
-        })
+    pub fn new(engine: Box<dyn Engine>) -> Self {
+        Self { engine, turn: Default::default(), runtime: Handle::current(), paused_until: Mutex::default() }
     }
 
     async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> Result<T, IndexError> + Send + 'static,
+        account: &Arc<Account>,
+        work: impl FnOnce(&Account) -> Result<T, IndexError> + Send + 'static,
     ) -> Result<T, IndexError> {
-        self.thread.once(work).await.unwrap_or(Err(IndexError::Interrupted))
+        let this = Arc::clone(account);
+        let work = move || {
+            let _only_writer = this.text.writer.lock();
+            work(&this)
+        };
+
+        let _turn = self.turn.lock().await;
+        account.run_io(IoKind::Background, work).await.unwrap_or(Err(IndexError::Interrupted))
     }
 }
 
@@ -51,6 +54,8 @@ impl TextIndexer {
 pub(in crate::accounts) struct AccountText {
     pub(in crate::accounts) index: Mutex<Option<Arc<AccountIndex>>>,
     is_indexing: AtomicBool,
+    /// A batch that has lost its turn may still be running.
+    writer: Mutex<()>,
 }
 
 impl Account {
@@ -102,13 +107,11 @@ impl Account {
         // This keeps the account open.
         let _session = self.activity.join();
 
-        let this = Arc::clone(self);
-        let mut backlog = indexer
-            .run(move || this.with_index(|index| index.check().map(|()| index.backlog(&snapshot))))
-            .await?;
+        let list =
+            move |this: &Self| this.with_index(|index| index.check().map(|()| index.backlog(&snapshot)));
+        let mut backlog = indexer.run(self, list).await?;
         while !backlog.is_empty() {
-            let this = Arc::clone(self);
-            backlog = indexer.run(move || this.index_batch(backlog)).await?;
+            backlog = indexer.run(self, move |this| this.index_batch(backlog)).await?;
         }
 
         *indexer.paused_until.lock() = None;

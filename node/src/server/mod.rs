@@ -244,7 +244,7 @@ impl Node {
         )?;
         // The peer listener must be up before the coordination service starts, because that needs an
         // election.
-        let control = control::start()?;
+        let control = control::start(config.cluster.lease)?;
         let replicator = Replicator::new(&config, &disk, &node_tls, &metrics.sites, control.clone())?;
         let handlers = PeerHandlers::new(runner, TreeCheck::new(&disk, &config.mail.root), control.clone());
         let channels = peer_listener::channels(node_tls.clone(), &config);

@@ -1,4 +1,4 @@
-//! A node whose async threads are all taken keeps its lease, and other sites do not take it for down.
+//! A node whose async threads are all taken keeps its lease for a while, and other sites do not take it for down.
 
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
@@ -63,6 +63,23 @@ fn busy_nodes_keep_their_leases() {
 
     drop(occupied);
     assert!(site.deliver(1, ADA, "Subject: after\r\n\r\n").starts_with("250 "));
+}
+
+#[test]
+fn a_node_that_stays_blocked_loses_its_accounts_and_serves_again_later() {
+    let site = site();
+    site.assign(ADA, 1);
+    assert!(site.deliver(1, ADA, "Subject: before\r\n\r\n").starts_with("250 "));
+
+    let blocked = site.node(1);
+    let occupied = Occupied::new(blocked);
+    eventually("the end of the lease", || {
+        blocked.running().locking.lease_state() != locking::LeaseState::Held
+    });
+    eventually("a takeover", || site.deliver(2, ADA, "Subject: meanwhile\r\n\r\n").starts_with("250 "));
+
+    drop(occupied);
+    eventually("the return", || site.deliver(1, ADA, "Subject: after\r\n\r\n").starts_with("250 "));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use session::CloseReason;
 use tokio::io::AsyncWriteExt;
 
+use super::link::InputEnded;
 use super::{Edge, relay};
 use crate::cluster::sessions::SessionRegistration;
 use crate::frontend::edge_protocol::{EdgeRequest, LoginReply};
@@ -26,7 +27,7 @@ impl Edge {
         let mechanisms =
             self.mechanisms.as_ref().map(|names| names.iter().map(|name| (*name).to_owned()).collect());
         let request = EdgeRequest::Jmap { client: self.describe(client), mechanisms };
-        let why = match self.begin_session("", &request).await {
+        let why = match self.begin_session("", &request, &InputEnded::new()).await {
             Ok((link, LoginReply::Opened)) => {
                 registration.mark_proxied(String::new(), link.node.id);
                 return relay::run(&mut stream, link, Bytes::new(), &self.listeners).await;

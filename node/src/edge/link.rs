@@ -6,16 +6,21 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rpc::peer::PeerTransport;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::SetOnce;
 
 use super::nodes::FullNode;
 use crate::frontend::edge_connection::{EdgeConnection, UNUSED_MAX};
-use crate::frontend::edge_protocol::{EdgeRequest, LoginReply, receive, send};
+use crate::frontend::edge_protocol::{EdgeRequest, INPUT_ENDED, LoginReply, receive, send};
 use crate::time;
 
 /// The unused connections that are kept to each node.
 const SPARE_MAX: usize = 64;
 /// How long a node may take to end the session of a client that has left.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Set once the client has closed its side of the connection.
+pub(super) type InputEnded = SetOnce<()>;
 
 /// The unused connections to one node, each with the time of its last use. The newest is last.
 #[derive(Default)]
@@ -55,10 +60,14 @@ enum NodeConnection {
 
 impl NodeLink {
     /// Sends a login to the node, on a spare connection if there is one.
-    pub(super) async fn log_in(node: Arc<FullNode>, login: &EdgeRequest) -> io::Result<(Self, LoginReply)> {
+    pub(super) async fn log_in(
+        node: Arc<FullNode>,
+        login: &EdgeRequest,
+        ended: &InputEnded,
+    ) -> io::Result<(Self, LoginReply)> {
         if let Some(spare) = node.spare.take() {
             let mut link = Self { node: Arc::clone(&node), connection: NodeConnection::Reusable(spare) };
-            match link.request(login).await {
+            match link.request(login, ended).await {
                 Ok(reply) => return Ok((link, reply)),
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
                 // The node has closed the connection since its last use.
@@ -75,7 +84,7 @@ impl NodeLink {
         };
 
         let mut link = Self { node, connection };
-        let reply = link.request(login).await?;
+        let reply = link.request(login, ended).await?;
         Ok((link, reply))
     }
 
@@ -86,12 +95,30 @@ impl NodeLink {
         }
     }
 
-    pub(super) async fn request(&mut self, request: &EdgeRequest) -> io::Result<LoginReply> {
+    pub(super) async fn request(
+        &mut self,
+        request: &EdgeRequest,
+        ended: &InputEnded,
+    ) -> io::Result<LoginReply> {
         let node = Arc::clone(&self.node);
         let mut stream = self.stream();
         send(&mut stream, request).await?;
+
+        let has_credentials = matches!(request, EdgeRequest::Login(..) | EdgeRequest::SaslResponse(_));
+        let reply = async {
+            let first = tokio::select! {
+                biased;
+                first = stream.read_u8() => first?,
+                _ = ended.wait(), if has_credentials && node.knows_input_ended() => {
+                    stream.write_u8(INPUT_ENDED).await?;
+                    stream.flush().await?;
+                    stream.read_u8().await?
+                }
+            };
+            receive(&mut [first].as_slice().chain(stream)).await
+        };
         tokio::select! {
-            reply = receive(&mut stream) => reply,
+            reply = reply => reply,
             () = node.lost.notified() => Err(io::ErrorKind::TimedOut.into()),
         }
     }

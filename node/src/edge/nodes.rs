@@ -42,11 +42,16 @@ pub(super) struct FullNode {
     pub(super) lost: Notify,
     pub(super) spare: SpareConnections,
     reuses_connections: AtomicBool,
+    knows_input_ended: AtomicBool,
 }
 
 impl FullNode {
     pub(super) fn reuses_connections(&self) -> bool {
         self.reuses_connections.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn knows_input_ended(&self) -> bool {
+        self.knows_input_ended.load(Ordering::Relaxed)
     }
 }
 
@@ -78,6 +83,7 @@ pub(super) fn follow(edge: &Arc<Edge>, tls: &NodeTls, members: &[config::Member]
             lost: Notify::new(),
             spare: SpareConnections::default(),
             reuses_connections: AtomicBool::new(false),
+            knows_input_ended: AtomicBool::new(false),
         });
         tokio::spawn(watch(Arc::clone(edge), Arc::downgrade(&node)));
         all.push(node);
@@ -105,6 +111,9 @@ async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
             .flatten();
 
         *node.is_ready.lock() = reply.as_ref().ok().map(|(_, offer)| offer.is_ready);
+        let knows_input_ended = reply.as_ref().is_ok_and(|(_, offer)| offer.knows_input_ended);
+        node.knows_input_ended.store(knows_input_ended, Ordering::Relaxed);
+
         let reuses_connections = reply.as_ref().is_ok_and(|(_, offer)| offer.reuses_connections);
         node.reuses_connections.store(reuses_connections, Ordering::Relaxed);
         if reuses_connections {

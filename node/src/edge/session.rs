@@ -1,6 +1,7 @@
 //! Runs a client's session on the edge until a full node has accepted its credentials.
 
 use std::io;
+use std::pin::pin;
 
 use auth::mechanism::{SaslMachine, SaslStep};
 use auth::{LoginContext, Mechanism};
@@ -11,7 +12,7 @@ use session::{
 };
 use tokio::io::AsyncWriteExt;
 
-use super::link::NodeLink;
+use super::link::{InputEnded, NodeLink};
 use super::{Edge, relay};
 use crate::cluster::sessions::SessionRegistration;
 use crate::frontend::connection::{broken, read_with, sleep_until, stopped};
@@ -29,6 +30,7 @@ struct EdgeLogin<'a> {
     mechanism: Option<Mechanism>,
     /// The input after the login command.
     unread: Bytes,
+    input_ended: &'a InputEnded,
 }
 
 impl ClientHandler for Edge {
@@ -47,6 +49,7 @@ impl ClientHandler for Edge {
             return Box::pin(self.relay_jmap(stream, client, &registration)).await;
         };
 
+        let input_ended = InputEnded::new();
         let mut login = EdgeLogin {
             edge: self,
             client,
@@ -54,6 +57,7 @@ impl ClientHandler for Edge {
             link: None,
             mechanism: None,
             unread: Bytes::new(),
+            input_ended: &input_ended,
         };
         let exchange = Box::pin(login.run(&mut stream, begin(self.connection(client))));
         // The session enforces the login timeout. This one covers a client that does not read.
@@ -81,10 +85,11 @@ impl Edge {
         &self,
         user: &str,
         request: &EdgeRequest,
+        input_ended: &InputEnded,
     ) -> io::Result<(NodeLink, LoginReply)> {
         let mut failure = io::ErrorKind::NotConnected.into();
         for node in self.nodes.candidates(user) {
-            match NodeLink::log_in(node, request).await {
+            match NodeLink::log_in(node, request, input_ended).await {
                 Ok(begun) => return Ok(begun),
                 Err(error) => failure = error,
             }
@@ -155,7 +160,7 @@ impl EdgeLogin<'_> {
                 }
                 Some(Output::Request(ticket, request)) => Input::Answered(
                     ticket,
-                    match self.forward(request).await {
+                    match self.forward_while_reading(request, stream, &mut *session).await {
                         Ok(LoginReply::Opened) => {
                             return Ok(self.link.take().ok_or(CloseReason::UnknownFate));
                         }
@@ -178,7 +183,7 @@ impl EdgeLogin<'_> {
                 None => {
                     let deadline = session.deadline();
                     let wants_input = session.wants_input();
-                    let receive = |bytes: &[u8]| session.handle(time::now(), Input::Received(bytes));
+                    let receive = |bytes: &[u8]| pass_input(&mut *session, bytes, self.input_ended);
                     tokio::select! {
                         read = read_with(stream, receive), if wants_input => {
                             read?;
@@ -202,6 +207,29 @@ impl EdgeLogin<'_> {
         BackendReply::Auth(AuthReply::Failed(failed))
     }
 
+    /// Reading on lets the node learn of a client that leaves while its password waits for a hash.
+    async fn forward_while_reading(
+        &mut self,
+        request: BackendRequest,
+        stream: &mut Stream,
+        session: &mut dyn Session,
+    ) -> io::Result<LoginReply> {
+        let input_ended = self.input_ended;
+        let mut reply = pin!(self.forward(request));
+        loop {
+            let wants_input = session.wants_input() && !input_ended.initialized();
+            tokio::select! {
+                biased;
+                reply = &mut reply => return reply,
+                read = read_with(stream, |bytes| pass_input(session, bytes, input_ended)), if wants_input => {
+                    if read.is_err() {
+                        pass_input(session, b"", input_ended);
+                    }
+                }
+            }
+        }
+    }
+
     async fn forward(&mut self, request: BackendRequest) -> io::Result<LoginReply> {
         let BackendRequest::Auth(request) = request else {
             return Ok(LoginReply::Failed(LoginFailed::Credentials));
@@ -222,7 +250,7 @@ impl EdgeLogin<'_> {
                 self.start_sasl(mechanism, Some(first)).await
             }
             (AuthRequest::SaslResponse(response), None, Some(link)) => {
-                link.request(&EdgeRequest::SaslResponse(response)).await
+                link.request(&EdgeRequest::SaslResponse(response), self.input_ended).await
             }
             (AuthRequest::HandOver(session), _, Some(link)) => {
                 let tag = if let PendingLogin::Imap { tag } = session.login {
@@ -232,7 +260,7 @@ impl EdgeLogin<'_> {
                 };
                 self.registration.mark_proxied(session.user, link.node.id);
                 self.unread = session.unread;
-                link.request(&EdgeRequest::Open { tag }).await
+                link.request(&EdgeRequest::Open { tag }, self.input_ended).await
             }
             _ => Ok(LoginReply::Failed(LoginFailed::Credentials)),
         }
@@ -266,8 +294,16 @@ impl EdgeLogin<'_> {
     async fn submit(&mut self, user: &str, credentials: Credentials) -> io::Result<LoginReply> {
         self.link = None;
         let request = EdgeRequest::Login(self.edge.describe(self.client), credentials);
-        let (link, reply) = self.edge.begin_session(user, &request).await?;
+        let (link, reply) = self.edge.begin_session(user, &request, self.input_ended).await?;
         self.link = Some(link);
         Ok(reply)
     }
+}
+
+fn pass_input(session: &mut dyn Session, bytes: &[u8], input_ended: &InputEnded) {
+    if bytes.is_empty() {
+        // It may have been set before.
+        let _ = input_ended.set(());
+    }
+    session.handle(time::now(), Input::Received(bytes));
 }

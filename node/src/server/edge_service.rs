@@ -76,6 +76,7 @@ impl EdgeService {
             version: services.router.current_version(),
             owners: hex::encode(owners),
             reuses_connections: true,
+            knows_input_ended: true,
         }
     }
 }

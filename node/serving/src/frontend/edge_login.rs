@@ -15,11 +15,12 @@ use session::{
     AuthReply, AuthRequest, BackendReply, BackendRequest, Connection, HandOver, LoggedIn, LoginFailed,
     Password, PendingLogin, RemoteLogin, Session, Ticket,
 };
+use tokio::io::AsyncReadExt as _;
 use tracing::Instrument;
 
 use super::backend::{Backend, BackendOutcome, ProxyUpstream};
 use super::clients::Frontend;
-use super::edge_protocol::{Credentials, EdgeClient, EdgeRequest, LoginReply, receive, send};
+use super::edge_protocol::{Credentials, EdgeClient, EdgeRequest, INPUT_ENDED, LoginReply, receive, send};
 use super::jmap::JmapClient;
 use super::listener::{connection, log_end};
 use super::resume::ResumedSession;
@@ -135,6 +136,28 @@ impl Frontend {
         Ok(())
     }
 
+    /// Checks credentials. As for a direct client, a backlog of hashes drops those of a client that has closed its side.
+    async fn check(
+        &self,
+        stream: &mut Stream,
+        backend: &mut Backend,
+        request: AuthRequest,
+    ) -> io::Result<BackendOutcome> {
+        let abandoned = async {
+            if stream.read_u8().await? != INPUT_ENDED {
+                return Err(io::Error::other("a message is out of order"));
+            }
+            self.services.auth.wait_for_backlog().await;
+            Ok(LoginFailed::Unavailable("too many logins at once".to_owned()))
+        };
+
+        tokio::select! {
+            biased;
+            outcome = backend.finish(request) => outcome,
+            failed = abandoned => Ok(BackendOutcome::Answer(BackendReply::Auth(AuthReply::Failed(failed?)))),
+        }
+    }
+
     async fn log_in(
         &self,
         stream: &mut Stream,
@@ -144,23 +167,22 @@ impl Frontend {
         credentials: Credentials,
     ) -> io::Result<Result<OpenedSession, LoginFailed>> {
         let out_of_order = || io::Error::other("a message is out of order");
-        let mut outcome = backend
-            .finish(match credentials {
-                Credentials::Password { user, password } => {
-                    AuthRequest::Login { user, password: Password(password) }
-                }
-                Credentials::Sasl { mechanism, initial } => {
-                    AuthRequest::SaslStart { mechanism, initial: Some(initial) }
-                }
-            })
-            .await?;
+        let request = match credentials {
+            Credentials::Password { user, password } => {
+                AuthRequest::Login { user, password: Password(password) }
+            }
+            Credentials::Sasl { mechanism, initial } => {
+                AuthRequest::SaslStart { mechanism, initial: Some(initial) }
+            }
+        };
+        let mut outcome = self.check(stream, backend, request).await?;
 
         while let BackendOutcome::Answer(BackendReply::Auth(AuthReply::Challenge(challenge))) = outcome {
             send(stream, &LoginReply::Challenge(challenge)).await?;
             let EdgeRequest::SaslResponse(response) = receive(stream).await? else {
                 return Err(out_of_order());
             };
-            outcome = backend.finish(AuthRequest::SaslResponse(response)).await?;
+            outcome = self.check(stream, backend, AuthRequest::SaslResponse(response)).await?;
         }
 
         let BackendOutcome::Answer(

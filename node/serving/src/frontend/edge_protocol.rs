@@ -16,6 +16,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 /// The sessions at a node are closed when it has been silent for this long, so that their clients reconnect.
 pub const NODE_LOST_AFTER: Duration = Duration::from_secs(6);
 
+/// An edge sends this byte between two messages if a client closes its side while its credentials are checked. No length
+/// begins with it, and a single byte cannot be half read.
+pub const INPUT_ENDED: u8 = 0xff;
+
 const MESSAGE_BYTES_MAX: u32 = 512 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -80,6 +84,9 @@ pub struct NodeOffer {
     /// Whether the node knows [`EdgeRequest::Sessions`].
     #[serde(default)]
     pub reuses_connections: bool,
+    /// Whether the node knows [`INPUT_ENDED`].
+    #[serde(default)]
+    pub knows_input_ended: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -107,11 +114,31 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Seriali
 }
 
 pub async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    let length = Some(stream.read_u32().await?)
+    let mut length = [0; 4];
+    stream.read_exact(&mut length).await?;
+    // The notice has crossed the reply that it concerns.
+    if length[0] == INPUT_ENDED {
+        length.rotate_left(1);
+        length[3] = stream.read_u8().await?;
+    }
+
+    let length = Some(u32::from_be_bytes(length))
         .filter(|length| *length <= MESSAGE_BYTES_MAX)
         .ok_or(io::ErrorKind::InvalidData)?;
     let mut text = vec![0; length as usize];
     stream.read_exact(&mut text).await?;
     // The parser's error could quote a password.
     serde_json::from_slice(&text).map_err(|_| io::ErrorKind::InvalidData.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_late_notice_of_ended_input_is_skipped() {
+        let mut sent = vec![INPUT_ENDED];
+        send(&mut sent, &"open").await.unwrap();
+        assert_eq!(receive::<String>(&mut &sent[..]).await.unwrap(), "open");
+    }
 }

@@ -28,6 +28,7 @@ pub mod rng;
 pub mod server;
 pub mod shared;
 pub mod site;
+pub mod slow_volume;
 mod storage;
 pub mod timeline;
 pub mod workload;

@@ -10,7 +10,7 @@ use jepsen::lab;
 use jepsen::operator;
 use jepsen::server::{Kind, Setup};
 use jepsen::shared;
-use jepsen::site::{self, neighbours, newcomers, rollback, takeover, trees, versions};
+use jepsen::site::{self, bystanders, neighbours, newcomers, rollback, takeover, trees, versions};
 use jepsen::workload::garbage::{self, Verdict};
 use jepsen::workload::{bugs, kill, load, lock};
 
@@ -160,6 +160,11 @@ enum Workload {
         #[command(flatten)]
         options: newcomers::NewcomersArgs,
     },
+    /// Trouble one account of a site on NFS, and check that the others are served
+    Bystanders {
+        #[command(flatten)]
+        options: bystanders::BystandersArgs,
+    },
     /// Test a rolling upgrade from the previous release, and a rollback
     Versions {
         #[command(flatten)]
@@ -229,6 +234,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Workload::Shared { options } => print!("{}", shared::table(&options)?),
         Workload::Switch { options } => return Machines::Guests.report(|| shared::switch::run(&options)),
         Workload::Newcomers { options } => return Machines::Guests.report(|| newcomers::run(&options)),
+        Workload::Bystanders { options } => return Machines::Guests.report(|| bystanders::run(&options)),
         Workload::Versions { options } => return Machines::Hosts.report(|| versions::run(&options)),
         Workload::Agent { address } => lab::agent::serve(address)?,
         Workload::Rename { mail } => lab::renames::rename_for_ever(&mail),

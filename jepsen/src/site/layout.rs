@@ -18,7 +18,7 @@ pub(super) const IMAP: u16 = 143;
 pub(super) const POP3: u16 = 110;
 pub(super) const LMTP: u16 = 24;
 pub(super) const HTTP: u16 = 8080;
-const PEER: u16 = 7001;
+pub(super) const PEER: u16 = 7001;
 
 /// Returns the name of a site: `a` for 0 and `b` for 1.
 fn letter(site: HostNumber) -> char {

@@ -10,6 +10,7 @@
 //! The seed determines the actions and durations of clients and nemeses, but not the scheduling of threads
 //! and packets.
 
+pub mod bystanders;
 mod clients;
 pub(crate) mod commands;
 mod digests;

@@ -15,10 +15,11 @@ use testkit::process::{chown_to_server, tail_of};
 use testkit::roost::is_ready;
 use testkit::wait;
 
-use super::layout::{HTTP, IMAP, LMTP, POP3, name};
+use super::layout::{HTTP, IMAP, LMTP, PEER, POP3, name};
 use super::machine::{Host, NodeAdminCli, NodeMachine, Process};
 use crate::hosts::{HostNumber, disk::Disk};
 use crate::lab::Lab;
+use crate::server::Ports;
 
 pub use super::machine::faketime;
 
@@ -129,6 +130,19 @@ impl Node {
 
     pub fn lmtp(&self) -> SocketAddr {
         self.at(LMTP)
+    }
+
+    /// The node has no listeners for ManageSieve and IMAPS, so those have port 0.
+    pub(super) fn ports(&self) -> Ports {
+        Ports {
+            imap: self.imap(),
+            pop3: self.pop3(),
+            lmtp: self.lmtp(),
+            managesieve: self.at(0),
+            imaps: self.at(0),
+            admin_http: self.at(HTTP),
+            peer: self.at(PEER),
+        }
     }
 
     fn at(&self, port: u16) -> SocketAddr {

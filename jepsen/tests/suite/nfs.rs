@@ -41,6 +41,12 @@ fn external_maildir_changes_reach_every_node_in_time() -> anyhow::Result<()> {
 
 #[test]
 #[ignore = "soak: boots NFS guests"]
+fn bystanders_are_served_beside_a_hung_mount_and_greedy_users() -> anyhow::Result<()> {
+    run_jepsen("bystanders", &[])
+}
+
+#[test]
+#[ignore = "soak: boots NFS guests"]
 fn one_tree_has_one_site() -> anyhow::Result<()> {
     run_jepsen("trees", &[])
 }

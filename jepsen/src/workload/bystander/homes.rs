@@ -12,7 +12,7 @@ use serde_json::Value;
 use testkit::client::Failure;
 use testkit::wait;
 
-use super::{Scene, TIMEOUT, VICTIM, begin_login, command, deliver_and_read, login_reply};
+use super::{Scene, TIMEOUT, VICTIM, begin_login, command, deliver_and_read, login_reply, storage};
 use crate::server::{Server, Setup, user};
 
 const FUSE_DEVICE: &str = "/dev/fuse";
@@ -44,7 +44,11 @@ pub struct HungHome {
 
 impl HungHome {
     pub fn of(server: &Server, number: usize) -> anyhow::Result<Self> {
-        let hung = Self { device: open_device()?, home: server.account_dir(number) };
+        Self::over(server, server.account_dir(number))
+    }
+
+    fn over(server: &Server, home: PathBuf) -> anyhow::Result<Self> {
+        let hung = Self { device: open_device()?, home };
         let options = "fd=0,rootmode=40000,user_id=0,group_id=0,allow_other";
         let mut mount = in_namespace_of(server)?;
         mount.args(["mount", "--internal-only", "--no-canonicalize", "-t", "fuse", "-o", options, "hung"]);
@@ -171,7 +175,7 @@ pub(super) fn hung_new_home(scene: &Scene) -> anyhow::Result<()> {
 
 pub(super) fn allow_backups(setup: &mut Setup) {
     allow_mounts(setup);
-    setup.sections = "[backup]\nto = \"backup\"\n".to_owned();
+    storage::back_up_locally(setup);
 }
 
 /// A backup of all accounts reports the one whose home hangs, and saves the others.
@@ -222,6 +226,25 @@ pub(super) fn commands_in_hung_home(scene: &Scene) -> anyhow::Result<()> {
 
     hung.heal(server)?;
     check_recovered(server, VICTIM)
+}
+
+/// The accounts take turns at being indexed.
+pub(super) fn hang_during_indexing(scene: &Scene) -> anyhow::Result<()> {
+    let server = scene.server;
+    let index = |number| command(server, &["index", "text", &user(number)]);
+    for number in [VICTIM, VICTIM + 1] {
+        deliver_and_read(server.ports(), number, "before")?;
+    }
+
+    // The command checks the home before it indexes, so only the messages may hang.
+    let _hung = HungHome::over(server, server.account_dir(VICTIM).join("Maildir"))?;
+    std::thread::scope(|scope| {
+        scope.spawn(|| index(VICTIM));
+        wait_until_stuck(server, 1)?;
+        let indexed = index(VICTIM + 1)?;
+        ensure!(indexed.status.success(), "another account is not indexed: {indexed:?}");
+        scene.wait_for_bystanders()
+    })
 }
 
 pub(super) fn unreadable_home(scene: &Scene) -> anyhow::Result<()> {

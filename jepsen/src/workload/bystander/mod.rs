@@ -3,23 +3,25 @@
 //! Each trouble is held in place until every bystander has been served again. No bystander may be refused or deferred,
 //! and the server's memory must stay within its budgets. The seed decides the sizes.
 
-mod crowds;
+mod clients;
+pub mod crowds;
 pub mod homes;
+mod messages;
 mod neighbours;
-mod requests;
+pub(crate) mod requests;
+mod storage;
 
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Output};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use parking_lot::Mutex;
+use anyhow::{Context as _, ensure};
 use testkit::client::Wire;
 use testkit::wait;
 
-use crate::rng::SeedRng;
 use crate::server::{Kind, Ports, Server, Setup, password, roost_binary, user};
+pub(crate) use clients::Clients;
+pub use clients::deliver_and_read;
 
 /// The first users are the bystanders.
 const BYSTANDERS: usize = 2;
@@ -27,30 +29,42 @@ const BYSTANDERS: usize = 2;
 pub const VICTIM: usize = BYSTANDERS;
 const USERS: usize = 400;
 pub const TIMEOUT: Duration = Duration::from_secs(90);
-/// The pause between a bystander's rounds.
-const THINK_TIME: Duration = Duration::from_millis(250);
-const ROUND_TIME_MAX: Duration = Duration::from_secs(3);
 /// The default `limits.user_memory`, the memory of one JMAP response, and as much again for the rest.
-const GROWTH_KIB_MAX: u64 = (2 * (64 + 128)) << 10;
+const GROWTH_MIB_MAX: u64 = 2 * (64 + 128);
+/// For a trouble without large responses: the default `limits.user_memory`, and as much again for the rest.
+const READS_GROWTH_MIB_MAX: u64 = 2 * 64;
 
 pub struct Trouble {
     pub name: &'static str,
     /// True if it mounts a file system.
     pub mounts: bool,
+    growth_mib_max: u64,
     prepare: fn(&mut Setup, &Addresses),
+    start: fn(&mut Server) -> anyhow::Result<()>,
     run: fn(&Scene) -> anyhow::Result<()>,
 }
 
 const fn plain(name: &'static str, run: fn(&Scene) -> anyhow::Result<()>) -> Trouble {
-    Trouble { name, mounts: false, prepare: |_, _| (), run }
+    Trouble {
+        name,
+        mounts: false,
+        growth_mib_max: GROWTH_MIB_MAX,
+        prepare: |_, _| (),
+        start: Server::restart,
+        run,
+    }
 }
 
 const fn mounting(name: &'static str, run: fn(&Scene) -> anyhow::Result<()>) -> Trouble {
-    Trouble { name, mounts: true, prepare: |setup, _| homes::allow_mounts(setup), run }
+    Trouble { mounts: true, prepare: |setup, _| homes::allow_mounts(setup), ..plain(name, run) }
 }
 
 const fn computing(name: &'static str, run: fn(&Scene) -> anyhow::Result<()>) -> Trouble {
-    Trouble { name, mounts: false, prepare: requests::use_one_thread, run }
+    Trouble { prepare: requests::use_one_thread, ..plain(name, run) }
+}
+
+const fn reading(name: &'static str, run: fn(&Scene) -> anyhow::Result<()>) -> Trouble {
+    Trouble { growth_mib_max: READS_GROWTH_MIB_MAX, ..computing(name, run) }
 }
 
 pub const TROUBLES: &[Trouble] = &[
@@ -63,16 +77,26 @@ pub const TROUBLES: &[Trouble] = &[
     },
     mounting("commands", homes::commands_in_hung_home),
     plain("unreadable-home", homes::unreadable_home),
+    Trouble { start: storage::start_with_slow_homes, ..plain("slow-volume", storage::slow_volume) },
+    Trouble { prepare: |setup, _| storage::back_up_locally(setup), ..plain("restore", storage::restore) },
+    Trouble { prepare: storage::use_silent_bucket, ..plain("silent-bucket", storage::silent_bucket) },
+    mounting("indexing", homes::hang_during_indexing),
     plain("login-storm", crowds::login_storm),
+    Trouble { start: crowds::start_with_certificates, ..plain("edge-storm", crowds::login_storm_at_edge) },
     plain("first-logins", crowds::first_logins),
-    plain("list-delivery", crowds::list_delivery),
-    plain("mass-expunge", requests::mass_expunge),
-    plain("stalled-readers", requests::stalled_readers),
+    plain("list-delivery", |scene| crowds::list_delivery(scene.clients)),
+    plain("mass-expunge", |scene| requests::mass_expunge(scene.clients)),
+    plain("stalled-readers", |scene| requests::stalled_readers(scene.clients)),
     Trouble { prepare: requests::serve_jmap, ..plain("dear-jmap", requests::dear_jmap) },
     computing("dear-imap", requests::dear_imap),
     computing("busy-imap", requests::busy_imap),
     computing("pipelined-imap", requests::pipelined_imap),
     computing("long-headers", requests::long_headers),
+    reading("many-parts", messages::many_parts),
+    reading("many-addresses", messages::many_addresses),
+    reading("dear-pop3", messages::dear_pop3),
+    reading("dear-lmtp", messages::dear_lmtp),
+    reading("dear-sieve", messages::dear_sieve),
     computing("dear-references", requests::dear_references),
     computing("kicked-searches", requests::kicked_searches),
     Trouble {
@@ -94,14 +118,7 @@ struct Addresses {
 struct Scene<'a> {
     server: &'a Server,
     addresses: &'a Addresses,
-    rng: Mutex<SeedRng>,
-    bystanders: [Bystander; BYSTANDERS],
-}
-
-#[derive(Default)]
-struct Bystander {
-    rounds: AtomicU64,
-    has_ended: AtomicBool,
+    clients: &'a Clients,
 }
 
 /// Starts a server, and runs one trouble beside the bystanders.
@@ -112,108 +129,67 @@ pub fn run(name: &str, seed: u64) -> anyhow::Result<()> {
     let mut setup = Setup { users: USERS, ..Setup::of(Kind::Roost) };
     (trouble.prepare)(&mut setup, &addresses);
 
-    let mut server = Server::start(setup)?;
+    let mut server = Server::prepare(setup)?;
+    (trouble.start)(&mut server)?;
     let before_kib = peak_memory_kib(&server)?;
-    let scene = Scene {
-        server: &server,
-        addresses: &addresses,
-        rng: Mutex::new(SeedRng::new(seed)),
-        bystanders: Default::default(),
-    };
-    let outcome = scene.play(trouble);
+    let outcome = Clients::beside(server.ports(), seed, |clients| {
+        (trouble.run)(&Scene { server: &server, addresses: &addresses, clients })
+    });
     outcome
         .with_context(|| format!("{name} with seed {seed}; the server's log ends:\n{}", server.log_tail()))?;
 
     server.alive()?;
-    let grown_kib = peak_memory_kib(&server)? - before_kib;
-    ensure!(grown_kib <= GROWTH_KIB_MAX, "{name} with seed {seed} took {} MiB", grown_kib >> 10);
+    let grown_mib = (peak_memory_kib(&server)? - before_kib) >> 10;
+    println!("the peak memory has grown by {grown_mib} MiB");
+    ensure!(grown_mib <= trouble.growth_mib_max, "{name} with seed {seed} took {grown_mib} MiB");
     Ok(())
 }
 
 impl Scene<'_> {
-    fn play(&self, trouble: &Trouble) -> anyhow::Result<()> {
-        let ports = self.server.ports();
-        let is_over = &AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            let bystanders = self.bystanders.iter().enumerate();
-            let threads: Vec<_> = bystanders
-                .map(|(number, one)| scope.spawn(move || one.live(ports, number, is_over)))
-                .collect();
-            let outcome = self.wait_for_bystanders().and_then(|()| (trouble.run)(self));
-            is_over.store(true, Ordering::Release);
-
-            for thread in threads {
-                let Ok(served) = thread.join() else { bail!("a bystander's thread panicked") };
-                let slowest = served.context("a bystander was not served")?;
-                testkit::time_limit("a bystander's slowest round", slowest, ROUND_TIME_MAX);
-            }
-            outcome
-        })
-    }
-
-    /// Waits until each bystander has had a round that began after this call.
     fn wait_for_bystanders(&self) -> anyhow::Result<()> {
-        let wanted = self.bystanders.each_ref().map(|one| one.rounds.load(Ordering::Acquire) + 2);
-        for (one, wanted) in self.bystanders.iter().zip(wanted) {
-            let is_served = || one.rounds.load(Ordering::Acquire) >= wanted;
-            wait::until(TIMEOUT, || (is_served() || one.has_ended.load(Ordering::Acquire)).then_some(()));
-            ensure!(is_served(), "a bystander is not served");
-        }
-        Ok(())
+        self.clients.wait_for_bystanders()
     }
 
     fn between(&self, low: usize, high: usize) -> usize {
-        low + self.rng.lock().index(high - low + 1)
+        self.clients.between(low, high)
+    }
+
+    /// Waits until this many jobs of a queue have a thread.
+    fn wait_for_running(&self, queue: &str, wanted: impl Fn(usize) -> bool) -> anyhow::Result<()> {
+        let start = format!("roost_queue_running{{queue=\"{queue}\"}} ");
+        let mut last = None;
+        let reached = wait::until(TIMEOUT, || {
+            let page = testkit::http::get(self.server.ports().admin_http, "/metrics", None, TIMEOUT).ok()?;
+            last = page.lines().find_map(|line| line.strip_prefix(&start)?.parse().ok());
+            last.filter(|running| wanted(*running))
+        });
+        reached.map(drop).with_context(|| format!("the queue {queue} has {last:?} running jobs"))
     }
 }
 
-impl Bystander {
-    /// Returns the time of the slowest round.
-    fn live(&self, ports: Ports, number: usize, is_over: &AtomicBool) -> anyhow::Result<Duration> {
-        let mut slowest = Duration::ZERO;
-        while !is_over.load(Ordering::Acquire) {
-            let began = Instant::now();
-            let round = self.rounds.load(Ordering::Acquire);
-            deliver_and_read(ports, number, &format!("round {round}"))
-                .inspect_err(|_| self.has_ended.store(true, Ordering::Release))?;
-
-            slowest = slowest.max(began.elapsed());
-            self.rounds.fetch_add(1, Ordering::AcqRel);
-            std::thread::sleep(THINK_TIME);
-        }
-        Ok(slowest)
-    }
-}
-
-/// Delivers a message, and reads it in a new session.
-pub fn deliver_and_read(ports: Ports, number: usize, subject: &str) -> anyhow::Result<()> {
-    let message = format!("Subject: {subject}\r\n\r\ntext\r\n");
-    ports.deliver(number, message.as_bytes())?;
-
-    let mut imap = ports.imap(number)?;
-    imap.select("INBOX")?;
-    let uids = imap.uid_search(&format!("SUBJECT \"{subject}\""))?;
-    let uid = uids.last().with_context(|| format!("{} lacks the message {subject:?}", user(number)))?;
-    let fetched = imap.uid_fetch(&uid.to_string(), "(BODY.PEEK[])")?;
-    let body = fetched.first().and_then(|one| one.body()).unwrap_or_default();
-    ensure!(body.ends_with(message.as_bytes()), "the message {subject:?} has changed");
-    Ok(imap.logout()?)
+/// Sends a whole delivery without waiting for any reply.
+fn begin_delivery(ports: Ports, number: usize, message: &str) -> anyhow::Result<Wire> {
+    let envelope = format!("LHLO mta\r\nMAIL FROM:<sender@example.net>\r\nRCPT TO:<{}>\r\n", user(number));
+    let mut wire = Wire::connect(ports.lmtp, TIMEOUT)?;
+    wire.line()?;
+    wire.send(format!("{envelope}BDAT {} LAST\r\n{message}", message.len()).as_bytes())?;
+    Ok(wire)
 }
 
 /// Sends a login without waiting for its reply.
 pub fn begin_login(ports: Ports, number: usize) -> anyhow::Result<Wire> {
-    begin_login_as(ports, &user(number), &password(number))
+    begin_login_as(ports.imap, &user(number), &password(number))
 }
 
-fn begin_login_as(ports: Ports, user: &str, password: &str) -> anyhow::Result<Wire> {
-    let mut wire = Wire::connect(ports.imap, TIMEOUT)?;
+fn begin_login_as(address: SocketAddr, user: &str, password: &str) -> anyhow::Result<Wire> {
+    let mut wire = Wire::connect(address, TIMEOUT)?;
     wire.line()?;
     wire.send(format!("a LOGIN {user} {password}\r\n").as_bytes())?;
     Ok(wire)
 }
 
 /// The tagged reply to [`begin_login`].
-fn login_reply(wire: &mut Wire) -> anyhow::Result<String> {
+pub(crate) fn login_reply(wire: &mut Wire) -> anyhow::Result<String> {
     loop {
         let line = String::from_utf8_lossy(&wire.line()?).into_owned();
         if line.starts_with("a ") {

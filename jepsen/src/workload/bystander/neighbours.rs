@@ -3,9 +3,8 @@
 use std::net::TcpStream;
 
 use anyhow::ensure;
-use testkit::client::Wire;
 
-use super::{Addresses, Scene, TIMEOUT, VICTIM, command};
+use super::{Addresses, Scene, VICTIM, begin_delivery, command};
 use crate::server::{Setup, raise_file_limit, user};
 
 const FILES_MAX: usize = 800;
@@ -26,16 +25,9 @@ pub(super) fn silent_servers(scene: &Scene) -> anyhow::Result<()> {
     server.chown(&server.account_dir(VICTIM))?;
     server.chown(&script)?;
 
-    let mut deliveries = Vec::new();
-    for number in 0..scene.between(40, 60) {
-        let mut wire = Wire::connect(server.ports().lmtp, TIMEOUT)?;
-        let envelope =
-            format!("LHLO mta\r\nMAIL FROM:<sender@example.net>\r\nRCPT TO:<{}>\r\nDATA\r\n", user(VICTIM));
-        wire.send(envelope.as_bytes())?;
-        while !wire.line()?.starts_with(b"354") {}
-        wire.send(format!("Subject: {number}\r\n\r\ntext\r\n.\r\n").as_bytes())?;
-        deliveries.push(wire);
-    }
+    let deliver =
+        |number| begin_delivery(server.ports(), VICTIM, &format!("Subject: {number}\r\n\r\ntext\r\n"));
+    let _deliveries = (0..scene.between(40, 60)).map(deliver).collect::<anyhow::Result<Vec<_>>>()?;
 
     scene.wait_for_bystanders()?;
     let scripts = command(server, &["sieve", "list", &user(VICTIM)])?;

@@ -1,19 +1,18 @@
 //! Legal requests of one user that cost much time or memory.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use serde_json::{Value, json};
 use testkit::client::Failure;
 use testkit::client::jmap::Jmap;
-use testkit::wait;
 
-use super::{Addresses, Scene, TIMEOUT, VICTIM, command};
+use super::{Addresses, Clients, Scene, TIMEOUT, VICTIM, command};
 use crate::server::{Setup, password, user};
 
-pub(super) fn mass_expunge(scene: &Scene) -> anyhow::Result<()> {
-    let mut imap = scene.server.imap(VICTIM)?;
+pub(crate) fn mass_expunge(clients: &Clients) -> anyhow::Result<()> {
+    let mut imap = clients.ports.imap(VICTIM)?;
     imap.append("INBOX", "", b"Subject: many\r\n\r\ntext\r\n")?;
     imap.select("INBOX")?;
-    for _ in 0..scene.between(8, 9) as u64 + testkit::size("ROOST_BYSTANDER_DOUBLINGS", 0, 4) {
+    for _ in 0..clients.between(8, 9) as u64 + testkit::size("ROOST_BYSTANDER_DOUBLINGS", 0, 4) {
         imap.command("COPY 1:* INBOX")?;
         imap.command("NOOP")?;
     }
@@ -21,24 +20,24 @@ pub(super) fn mass_expunge(scene: &Scene) -> anyhow::Result<()> {
     imap.command("STORE 1:* +FLAGS.SILENT (\\Deleted)")?;
     imap.command("CLOSE")?;
     ensure!(imap.select("INBOX")?.exists == 0, "messages are left");
-    scene.wait_for_bystanders()
+    clients.wait_for_bystanders()
 }
 
 /// Sessions that ask for much mail, and read none of it.
-pub(super) fn stalled_readers(scene: &Scene) -> anyhow::Result<()> {
+pub(crate) fn stalled_readers(clients: &Clients) -> anyhow::Result<()> {
     let large = ["Subject: large\r\n\r\n", &"0123456789abcde\r\n".repeat(60_000)].concat();
-    scene.server.deliver(VICTIM, large.as_bytes())?;
+    clients.ports.deliver(VICTIM, large.as_bytes())?;
 
     let mut readers = Vec::new();
-    for _ in 0..scene.between(10, 16) {
-        let mut imap = scene.server.imap(VICTIM)?;
+    for _ in 0..clients.between(10, 16) {
+        let mut imap = clients.ports.imap(VICTIM)?;
         imap.select("INBOX")?;
         for _ in 0..100 {
             imap.send(b"FETCH 1 BODY.PEEK[]")?;
         }
         readers.push(imap);
     }
-    scene.wait_for_bystanders()
+    clients.wait_for_bystanders()
 }
 
 pub(super) fn serve_jmap(setup: &mut Setup, addresses: &Addresses) {
@@ -150,11 +149,7 @@ pub(super) fn kicked_searches(scene: &Scene) -> anyhow::Result<()> {
     let text = "gr=C3=BC=C3=9Fe und =C3=A4hnliche W=C3=B6rter\r\n".repeat(150_000);
     let header = "Content-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: quoted-printable";
     server.deliver(VICTIM, format!("{header}\r\n\r\n{text}").as_bytes())?;
-    let wait_for_searches = |count: usize| {
-        let line = format!("roost_queue_running{{queue=\"search\"}} {count}\n");
-        let page = || testkit::http::get(server.ports().admin_http, "/metrics", None, TIMEOUT).ok();
-        wait::until(TIMEOUT, || page()?.contains(&line).then_some(())).with_context(|| format!("no {line}"))
-    };
+    let wait_for_searches = |count| scene.wait_for_running("search", |running| running == count);
 
     let words: Vec<_> = (0..scene.between(400, 450)).map(|number| format!("q{number}")).collect();
     let mut jmap = Jmap::login(scene.addresses.jmap, &user(VICTIM), &password(VICTIM), TIMEOUT)?;

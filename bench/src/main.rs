@@ -10,6 +10,7 @@
 mod account_catalog;
 mod backup;
 mod bounds;
+mod bystanders;
 mod chart;
 mod compare_nfs;
 mod compare_sites;
@@ -138,6 +139,12 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if only == isolation::NAME {
         return isolation::measure(Stores::open(&arguments.data)?.path());
     }
+    if only.starts_with(bystanders::NAME) {
+        return bystanders::measure(Stores::open(&arguments.data)?.path(), only);
+    }
+    if only == bystanders::logins::NAME {
+        return bystanders::logins::measure(Stores::open(&arguments.data)?.path());
+    }
     if only.starts_with(provider::many_accounts::NAME) {
         return provider::many_accounts::measure(
             Stores::open(&arguments.data)?.path(),
@@ -222,6 +229,8 @@ fn list_loads(scale: Scale) {
     println!("{:<18} {}", life_cycle::NAME, life_cycle::ABOUT);
     println!("{:<18} {}", storage::NAME, storage::ABOUT);
     println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
+    println!("{:<18} {}", bystanders::NAME, bystanders::ABOUT);
+    println!("{:<18} {}", bystanders::logins::NAME, bystanders::logins::ABOUT);
     println!("{:<18} {}", provider::NAME, provider::ABOUT);
     println!("{:<18} {}", provider::many_accounts::NAME, provider::many_accounts::ABOUT);
     println!("{:<18} {}", provider::catch_up::NAME, provider::catch_up::ABOUT);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use jepsen::server::resident_kib;
+use jepsen::server::{Server, resident_kib};
 
 use super::many_accounts::wait_until_agreed;
 use super::nodes::{Deployment, DeploymentKind};
@@ -17,34 +17,36 @@ pub(crate) const ABOUT: &str =
     "a peer catches up on 100,000 accounts; fails if a delivery is deferred or a lease is lost";
 const DELIVERY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the healthy site shows during the catch-up.
+/// What the sites show during the catch-up.
 #[derive(Default)]
 struct Samples {
     deliveries: Vec<Duration>,
     deferred: usize,
-    resident_mib_max: u64,
+    sender_mib_max: u64,
+    receiver_mib_max: u64,
 }
 
 pub(crate) fn measure(place: &Path, accounts: Option<u64>) -> Result<()> {
     let accounts = accounts.map_or(Ok(ACCOUNTS), usize::try_from)?;
     let mut deployment = Deployment::start(place, DeploymentKind::TwoAdjacentSites, accounts)?;
     deployment.without_remote(|deployment| deliver(deployment, &Vec::from_iter(0..accounts), 0).map(drop))?;
-    let before_mib = resident_mib(&deployment)?;
+    let before_mib = resident_mib(deployment.node(0))?;
 
     let began = Instant::now();
-    let Samples { deliveries, deferred, resident_mib_max } = sample_until_agreed(&deployment)?;
+    let Samples { deliveries, deferred, sender_mib_max, receiver_mib_max } =
+        sample_until_agreed(&deployment)?;
     let seconds = began.elapsed().as_secs();
     let logs = deployment.all_nodes().iter().map(|node| node.log());
     let lost_leases: usize = logs.map(|log| log.matches("the session expired").count()).sum();
 
     println!(
-        "| Accounts | Catch-up, s | Deliveries | Deferred | p99, ms | Lost leases | Sender before, MiB | Sender, most, MiB |\n|{}",
-        "--:|".repeat(8)
+        "| Accounts | Catch-up, s | Deliveries | Deferred | p99, ms | Lost leases | Sender before, MiB | Sender, most, MiB | Receiver, most, MiB |\n|{}",
+        "--:|".repeat(9)
     );
     let count = deliveries.len();
     let p99 = p99_ms(deliveries);
     println!(
-        "| {accounts} | {seconds} | {count} | {deferred} | {p99:.0} | {lost_leases} | {before_mib} | {resident_mib_max} |"
+        "| {accounts} | {seconds} | {count} | {deferred} | {p99:.0} | {lost_leases} | {before_mib} | {sender_mib_max} | {receiver_mib_max} |"
     );
 
     let last = deployment.remote().context("no second site")?.imap(accounts - 1)?.select("INBOX")?;
@@ -63,7 +65,9 @@ fn sample_until_agreed(deployment: &Deployment) -> Result<Samples> {
             samples.deferred += usize::from(deployment.node(0).deliver(0, &text).is_err());
             samples.deliveries.push(began.elapsed());
 
-            samples.resident_mib_max = samples.resident_mib_max.max(resident_mib(deployment)?);
+            let receiver = deployment.remote().context("no second site")?;
+            samples.sender_mib_max = samples.sender_mib_max.max(resident_mib(deployment.node(0))?);
+            samples.receiver_mib_max = samples.receiver_mib_max.max(resident_mib(receiver)?);
             std::thread::sleep(DELIVERY_INTERVAL);
         }
 
@@ -72,6 +76,6 @@ fn sample_until_agreed(deployment: &Deployment) -> Result<Samples> {
     })
 }
 
-fn resident_mib(deployment: &Deployment) -> Result<u64> {
-    Ok(resident_kib(deployment.node(0).pid().context("not started")?)? >> 10)
+fn resident_mib(node: &Server) -> Result<u64> {
+    Ok(resident_kib(node.pid().context("not started")?)? >> 10)
 }

@@ -77,6 +77,11 @@ impl Layout {
 
         let mut ports = Ports::default();
         let ids = SITES.iter().flat_map(|site| (1..=site.nodes + site.edges).map(move |id| (site, id)));
+        for (site, id) in ids.clone() {
+            if let Some(peer) = earlier_peer(&directory.join(name_of(site.name, id, id > site.nodes))) {
+                ports.keep(peer);
+            }
+        }
         let nodes = ids
             .map(|(site, id)| NodeLayout::prepare(directory, site, id, &mut ports))
             .collect::<Result<_, _>>()?;
@@ -187,8 +192,7 @@ impl NodeLayout {
         }
 
         let config = node.join(CONFIG);
-        let earlier =
-            load_config(&config).ok().and_then(|config| config.listen.peer?.to_string().parse().ok());
+        let earlier = earlier_peer(&node);
         let peer = match earlier {
             // A node keeps its peer port for as long as the directory is used, so demos should not prefer the same ones.
             None if !is_edge => Some(ports.reserve_any()?),
@@ -210,6 +214,11 @@ impl NodeLayout {
             peer,
         })
     }
+}
+
+/// The peer address that a node has from an earlier demo in its directory.
+fn earlier_peer(node: &Path) -> Option<SocketAddr> {
+    load_config(&node.join(CONFIG)).ok()?.listen.peer?.to_string().parse().ok()
 }
 
 fn name_of(site: &str, id: u8, is_edge: bool) -> String {

@@ -27,6 +27,11 @@ impl Ports {
         found.ok_or_else(|| AdminError::new(ErrorKind::CannotCreate, "no loopback port is free"))
     }
 
+    /// Gives an address that a node must use again to no other listener. If it is taken already, that node's start says so.
+    pub(super) fn keep(&mut self, address: SocketAddr) {
+        self.0.extend(UdpSocket::bind(address));
+    }
+
     fn try_reserve(&mut self, port: u16) -> Option<SocketAddr> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let lock = UdpSocket::bind(address).ok()?;
@@ -47,5 +52,14 @@ mod tests {
 
         assert_ne!(Ports::default().reserve(address.port()).unwrap(), address);
         bind_tcp(address).unwrap();
+    }
+
+    #[test]
+    fn the_port_of_an_earlier_demo_goes_to_no_other_listener() {
+        let earlier = Ports::default().reserve_any().unwrap();
+        let mut ports = Ports::default();
+        ports.keep(earlier);
+
+        assert_ne!(ports.reserve(earlier.port()).unwrap(), earlier);
     }
 }

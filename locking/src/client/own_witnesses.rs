@@ -11,35 +11,62 @@ use model::Epoch;
 use parking_lot::Mutex;
 
 use super::Locking;
-use crate::command::{Bucket, Record, Subkey, Witness};
+use crate::command::{Bucket, Record, Subkey, Value, Witness};
 
-/// The last change that this process has submitted for each account.
+/// The last change that this process has submitted for each account, except those that are sure to be refused.
 #[derive(Default)]
 pub(super) struct OwnWitnesses(Mutex<HashMap<(Bucket, Subkey), Submitted>>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Submitted {
     epoch: Epoch,
-    /// The hash of the witness, or `None` for its removal.
-    witness: Option<u64>,
+    change: Change,
 }
 
-fn hash(value: &[u8], counter: u64) -> u64 {
-    use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Witness { counter: u64, value_hash: u64 },
+    Removal,
+}
 
-    let mut hasher = DefaultHasher::new();
-    (value, counter).hash(&mut hasher);
-    hasher.finish()
+impl Change {
+    fn witness(value: &Value, counter: u64) -> Self {
+        use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+        let mut hasher = DefaultHasher::new();
+        value.as_bytes().hash(&mut hasher);
+        Self::Witness { counter, value_hash: hasher.finish() }
+    }
+}
+
+impl Submitted {
+    /// Whether the service refuses this change once it has applied `earlier`.
+    fn is_refused_after(&self, earlier: &Self) -> bool {
+        let goes_backwards = match (self.change, earlier.change) {
+            (Change::Witness { counter, .. }, Change::Witness { counter: before, .. }) => counter < before,
+            (Change::Removal, _) | (_, Change::Removal) => false,
+        };
+        self.epoch < earlier.epoch || (self.epoch == earlier.epoch && goes_backwards)
+    }
 }
 
 impl OwnWitnesses {
     pub(super) fn note_submitted(&self, record: &Record) {
-        let witness = Some(hash(record.value.as_bytes(), record.counter));
-        self.0.lock().insert((record.bucket, record.subkey), Submitted { epoch: record.epoch, witness });
+        let change = Change::witness(&record.value, record.counter);
+        self.note((record.bucket, record.subkey), Submitted { epoch: record.epoch, change });
     }
 
     pub(super) fn note_forgotten(&self, bucket: Bucket, epoch: Epoch, subkey: Subkey) {
-        self.0.lock().insert((bucket, subkey), Submitted { epoch, witness: None });
+        self.note((bucket, subkey), Submitted { epoch, change: Change::Removal });
+    }
+
+    /// A stale owner in this process can still submit. Its change must not replace the one that readers wait for.
+    fn note(&self, key: (Bucket, Subkey), submitted: Submitted) {
+        let mut all = self.0.lock();
+        let last = all.entry(key).or_insert(submitted);
+        if !submitted.is_refused_after(last) {
+            *last = submitted;
+        }
     }
 
     /// An absent witness does not show that its removal was applied, because the copy may lack the witness too.
@@ -48,7 +75,7 @@ impl OwnWitnesses {
             return true;
         };
         applied.is_some_and(|Witness { epoch, value, counter }| {
-            last == Submitted { epoch, witness: Some(hash(value.as_bytes(), counter)) }
+            last == Submitted { epoch, change: Change::witness(&value, counter) }
         })
     }
 }
@@ -67,7 +94,6 @@ impl Locking {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Value;
 
     #[test]
     fn the_copy_is_current_only_with_the_last_change_of_the_held_epoch() {
@@ -87,5 +113,27 @@ mod tests {
 
         own.note_forgotten(7, held, subkey);
         assert!(!is_current(held, None) && !is_current(held, Some(witness(b"after"))));
+    }
+
+    #[test]
+    fn a_change_that_the_service_will_refuse_does_not_hide_the_last_one() {
+        let [earlier, held] = [1, 2].map(|counter| Epoch::new(1, counter));
+        let subkey = Subkey::default();
+        let value = Value::new(b"value").unwrap();
+        let record = |epoch, counter| Record { bucket: 7, epoch, subkey, value: value.clone(), counter };
+        let own = OwnWitnesses::default();
+        let is_current = |counter| {
+            own.is_applied((7, subkey), held, Some(Witness { epoch: held, value: value.clone(), counter }))
+        };
+        own.note_submitted(&record(held, 6));
+
+        own.note_submitted(&record(earlier, 7));
+        assert!(!is_current(5) && is_current(6), "after a witness of an earlier epoch");
+
+        own.note_forgotten(7, earlier, subkey);
+        assert!(!is_current(5) && is_current(6), "after a removal of an earlier epoch");
+
+        own.note_submitted(&record(held, 5));
+        assert!(!is_current(5) && is_current(6), "after a lower counter");
     }
 }

@@ -26,7 +26,8 @@ use store::spool::Spooled;
 use tokio::sync::oneshot;
 
 use crate::budgets::shares::Shares;
-use crate::cluster::router::{NOT_OWNER_MAX, OWNER_WAIT, Router, unknown_node};
+use crate::cluster::refusals::{Refusal, Refusals};
+use crate::cluster::router::{OWNER_WAIT, Router, unknown_node};
 use crate::delivery::{DeliveryError, DeliveryReport, Filter};
 use crate::pool::Urgency;
 use crate::services::Services;
@@ -52,7 +53,7 @@ pub struct RecipientDelivery {
     record: UserRecord,
     append: Append,
     envelope: session::Envelope,
-    not_owners: u32,
+    refusals: Refusals,
     answer: oneshot::Sender<RecipientResult>,
 }
 
@@ -63,7 +64,7 @@ impl RecipientDelivery {
         envelope: session::Envelope,
     ) -> (Self, oneshot::Receiver<RecipientResult>) {
         let (answer, answered) = oneshot::channel();
-        (Self { record, append, envelope, not_owners: 0, answer }, answered)
+        (Self { record, append, envelope, refusals: Refusals::default(), answer }, answered)
     }
 
     fn reply(self, delivered: RecipientResult) {
@@ -325,7 +326,7 @@ impl<'a> Deliverer<'a> {
         for (mut delivery, outcome) in group.into_iter().zip(outcomes) {
             if let Outcome::NotOwner(version) = outcome {
                 newest = newest.max(Some(version));
-                delivery.not_owners += 1;
+                delivery.refusals.record(Refusal { node, version }, self.router.current_version());
             }
             again.extend(self.reply_or_retry(delivery, outcome));
         }
@@ -358,7 +359,7 @@ impl<'a> Deliverer<'a> {
             Outcome::Refused(reply) => {
                 ("refused", Err(LmtpReply::from_remote(reply.code, &reply.enhanced, reply.text)))
             }
-            Outcome::NotOwner(_) if delivery.not_owners <= NOT_OWNER_MAX => return Some(delivery),
+            Outcome::NotOwner(_) if delivery.refusals.allow_retry() => return Some(delivery),
             Outcome::NotOwner(_) => {
                 let why = "the nodes do not agree yet on who owns the account";
                 ("refused", Err(refused::lmtp(&Refused::Unavailable(why.into()))))

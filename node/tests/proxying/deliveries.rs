@@ -2,7 +2,7 @@
 
 use model::ContentId;
 use model::ownership::OwnerNode;
-use roost::cluster::router::NOT_OWNER_MAX;
+use roost::cluster::refusals::NOT_OWNER_MAX;
 use rpc::relay;
 
 use crate::world::{ADA, BOB, Client, EVE, InProcessNode, TIMEOUT, eventually, message, world};

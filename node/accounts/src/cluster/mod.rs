@@ -2,5 +2,6 @@
 
 pub mod departures;
 pub mod ownership;
+pub mod refusals;
 pub mod router;
 pub mod sessions;

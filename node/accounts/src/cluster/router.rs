@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //! - A session or delivery starts only at a node that confirms that it owns the account.
-//! - A refused request was not started, so it can be retried elsewhere. Retries are limited to
-//!   [`NOT_OWNER_MAX`] refusals, and to [`OWNER_WAIT`] while the account has no reachable owner.
+//! - A refused request was not started, so it can be retried elsewhere. Retries are limited by
+//!   [`Refusals`], and to [`OWNER_WAIT`] while the account has no reachable owner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use thread_safe::ThreadSafe;
 use tokio::sync::watch;
 
 use crate::cluster::departures::{HandoverError, any_account};
+use crate::cluster::refusals::{Refusal, Refusals};
 use crate::cluster::sessions::SessionTable;
 use crate::telemetry::metrics::{ByKind, Metrics};
 use crate::time;
@@ -30,8 +31,6 @@ use crate::time;
 /// How long logins and deliveries wait for an owner before they fail temporarily. A dead node is replaced
 /// within 15 s.
 pub const OWNER_WAIT: Duration = Duration::from_secs(20);
-/// Maximum retries after a NOT_OWNER reply. Each reply carries a newer ownership version.
-pub const NOT_OWNER_MAX: u32 = 3;
 /// Time limit for an owner to accept a session, which may include opening the account.
 pub const ADMIT_WAIT: Duration = Duration::from_secs(10);
 /// Delay before an unreachable owner is retried, unless ownership changes first.
@@ -304,8 +303,7 @@ impl Router {
     /// Opens a session at the account's owner, retrying if ownership changes.
     pub async fn proxy(&self, account: AccountId, open: &RelayOpen) -> Result<Proxied, RoutingError> {
         let until = time::now() + OWNER_WAIT;
-        let mut not_owners = 0;
-        let mut last = None;
+        let mut refusals = Refusals::default();
 
         loop {
             let AccountRoute::Node(node) = self.wait_for_owner(account, until).await? else {
@@ -322,22 +320,15 @@ impl Router {
             match tried {
                 Ok(pipe) => return Ok(Proxied::To(node, pipe)),
                 Err(RelayOpenError::Declined(Declined::NotOwner(version))) => {
-                    // A refusal from a different node means that the account moved again, so restart the
-                    // count.
-                    not_owners = if last.replace(node) == Some(node) { not_owners + 1 } else { 1 };
-                    self.count_retry("not_owner");
-                    if not_owners > NOT_OWNER_MAX || time::now() >= until {
+                    if !self
+                        .wait_after_refusal(account, Refusal { node, version }, &mut refusals, until)
+                        .await
+                    {
                         let why = format!(
                             "node {node} does not own the account, although this node's ownership \
                              map says so"
                         );
                         return Err(RoutingError::Unavailable(why));
-                    }
-
-                    self.catch_up(version).await;
-                    // The local map still names the same node, so an immediate retry would fail again.
-                    if self.owners.owner(account) == OwnerNode::Node(node) {
-                        self.wait_to_retry(until).await;
                     }
                 }
                 Err(RelayOpenError::Declined(Declined::TooManySessions)) => {
@@ -361,6 +352,28 @@ impl Router {
                 }
             }
         }
+    }
+
+    /// Waits until another attempt can succeed. Returns false if the request is to be given up.
+    pub async fn wait_after_refusal(
+        &self,
+        account: AccountId,
+        refusal: Refusal,
+        refusals: &mut Refusals,
+        until: Instant,
+    ) -> bool {
+        self.count_retry("not_owner");
+        refusals.record(refusal, self.current_version());
+        if !refusals.allow_retry() || time::now() >= until {
+            return false;
+        }
+
+        self.catch_up(refusal.version).await;
+        // The local map still names the same node, so an immediate retry would fail again.
+        if self.owners.owner(account) == OwnerNode::Node(refusal.node) {
+            self.wait_to_retry(until).await;
+        }
+        true
     }
 
     /// Waits, with a timeout, until this node has applied the ownership `version` that another node reported.

@@ -15,14 +15,13 @@ use serde::de::DeserializeOwned;
 
 use super::users::TargetUser;
 use super::{AccountOperation, AdminContext, AdminError, SiteOperation, wire};
-use crate::cluster::router::{ADMIT_WAIT, AccountRoute, NOT_OWNER_MAX, unknown_node};
+use crate::cluster::refusals::{Refusal, Refusals};
+use crate::cluster::router::{ADMIT_WAIT, AccountRoute, unknown_node};
 use crate::context::NodeContext;
 use crate::time;
 
 /// How long a command waits for the account to have a reachable owner. This covers failover from a dead node.
 const OWNER_WAIT: Duration = Duration::from_secs(15);
-/// Delay before retrying on a node whose ownership map is behind ours.
-const BEHIND_WAIT: Duration = Duration::from_millis(50);
 /// Timeout for another node's reply to a fanned-out command.
 const NODE_REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -174,7 +173,7 @@ pub fn begin<'a>(
         let account = account_id(&record.account);
         let user = record.user.as_str();
         let until: Instant = time::now() + OWNER_WAIT;
-        let mut not_owners = 0;
+        let mut refusals = Refusals::default();
 
         loop {
             let route = router.wait_for_owner(account, until).await;
@@ -193,19 +192,12 @@ pub fn begin<'a>(
             match started {
                 Ok(started) => return Ok(CommandPlacement::At(node, Box::new(started))),
                 Err(CommandForwardError::Declined(Declined::NotOwner(version))) => {
-                    router.count_retry("not_owner");
-                    // The new owner may be the last to learn of its bucket. If its map is behind ours, wait and
-                    // do not count the attempt.
-                    let behind = *router.version().borrow() > version;
-                    not_owners += u32::from(!behind);
-                    if not_owners > NOT_OWNER_MAX || time::now() >= until {
+                    if !router
+                        .wait_after_refusal(account, Refusal { node, version }, &mut refusals, until)
+                        .await
+                    {
                         return Err(failed(&"denies ownership"));
                     }
-
-                    if behind {
-                        tokio::time::sleep(BEHIND_WAIT).await;
-                    }
-                    router.catch_up(version).await;
                 }
                 Err(CommandForwardError::Declined(Declined::Unavailable(why))) => {
                     return Err(AdminError::try_again(format!("node {node}: {why}")));

@@ -32,6 +32,7 @@ pub mod site_diff;
 pub mod source;
 pub mod sync_state;
 mod time;
+pub mod unmatched;
 
 pub use address::{AddressError, SourceAddress};
 pub use brain::DsyncMode;

@@ -2,10 +2,7 @@
 //!
 //! A message is looked for by its UID, then by its text in its own mailbox, and last by its text anywhere.
 //!
-//! Invariants:
-//! - A local message stands for at most one message of the backup, so a removed copy is missing even if
-//!   another copy remains.
-//! - A local message whose body is lost stands for none.
+//! Invariant: a local message whose body is lost stands for none of the backup.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,6 +17,7 @@ use crate::brain::messages::date_and_size;
 use crate::listing::SourceMessage;
 use crate::run::SyncError;
 use crate::source::local_store::{READ_BYTES, ScannedStore};
+use crate::unmatched::{Search, Unmatched};
 
 /// Identifies the text of a message, whatever line ends and encoding it is stored with.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -52,13 +50,12 @@ pub(super) struct Comparison {
     reader: Reader,
     /// Unmatched local messages by wire size. They are read once the backup has a message of that size.
     unread: HashMap<u64, Vec<(MailboxId, MessageView)>>,
-    /// The mailbox of each unmatched local message that has been read.
-    read: HashMap<Fingerprint, Vec<MailboxId>>,
+    read: Unmatched<Fingerprint>,
 }
 
 impl Comparison {
     pub(super) fn new(store: Arc<ScannedStore>, fs: Arc<dyn Fs>, reader: Reader) -> Self {
-        Self { store, fs, reader, unread: HashMap::new(), read: HashMap::new() }
+        Self { store, fs, reader, unread: HashMap::new(), read: Unmatched::default() }
     }
 
     /// Leaves in each mailbox only the messages to restore.
@@ -86,14 +83,14 @@ impl Comparison {
         }
         for backup in &mut backups {
             if let Some(own) = backup.local.as_ref().map(|local| local.id) {
-                self.match_texts(backup, |mailbox| mailbox == own)?;
+                self.match_texts(backup, Search::In(own))?;
             }
         }
 
         if matches!(restore, Restore::InPlace) {
             for backup in backups.iter_mut().filter(|backup| backup.is_wanted) {
                 let before = backup.missing.len();
-                self.match_texts(backup, |_| true)?;
+                self.match_texts(backup, Search::Everywhere)?;
                 backup.moved = before - backup.missing.len();
             }
         }
@@ -112,14 +109,9 @@ impl Comparison {
         backup.missing = missing;
     }
 
-    fn match_texts(
-        &mut self,
-        backup: &mut BackupMailbox,
-        is_searched: impl Fn(MailboxId) -> bool,
-    ) -> Result<(), SyncError> {
-        let unread = self.unread.values().flatten().map(|(mailbox, _)| mailbox);
-        if backup.missing.is_empty() || !unread.chain(self.read.values().flatten()).any(|id| is_searched(*id))
-        {
+    fn match_texts(&mut self, backup: &mut BackupMailbox, search: Search) -> Result<(), SyncError> {
+        let has_unread = || self.unread.values().flatten().any(|(mailbox, _)| search.covers(*mailbox));
+        if backup.missing.is_empty() || !(has_unread() || self.read.has_any(search)) {
             return Ok(());
         }
 
@@ -128,10 +120,7 @@ impl Comparison {
             let body = self.store.open(&*self.fs, &backup.source.path, message.uid);
             if let Some(Ok(text)) = body.map(|body| body.and_then(Fingerprint::of)) {
                 self.read_local(text.wire_size)?;
-                if let Some(holders) = self.read.get_mut(&text)
-                    && let Some(at) = holders.iter().position(|id| is_searched(*id))
-                {
-                    holders.swap_remove(at);
+                if self.read.take(&text, search) {
                     continue;
                 }
             }
@@ -143,7 +132,7 @@ impl Comparison {
     fn read_local(&mut self, wire_size: u64) -> Result<(), SyncError> {
         for (mailbox, message) in self.unread.remove(&wire_size).unwrap_or_default() {
             match self.reader.open(mailbox, &message).and_then(|body| Ok(Fingerprint::of(body)?)) {
-                Ok(text) => self.read.entry(text).or_default().push(mailbox),
+                Ok(text) => self.read.add(text, mailbox),
                 Err(ReadError::Gone | ReadError::Failed(_)) => {}
                 Err(ReadError::Unavailable(why)) => return Err(Refused::Unavailable(why).into()),
             }

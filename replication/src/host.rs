@@ -143,6 +143,9 @@ pub trait Replica: AccountHandle {
     /// Records that this site has all that a peer had when it opened its stream.
     fn on_copy_received(&self);
 
+    /// Records that no peer has anything of the account, so that nothing has to wait for their copies.
+    fn on_no_other_copy(&self);
+
     /// Subscribes to new snapshots.
     fn watch(&self) -> watch::Receiver<Option<Arc<Snapshot>>>;
 

@@ -60,6 +60,13 @@ impl ReplicationHandler {
             peer.retry_if_refused(&account);
 
             let offered = crate::wire::decode_version(&opening.seen).ok();
+            // The peer creates the first mailboxes unless the answer shows some, so an mbox is adopted before it.
+            if replicator.peers.iter().count() == 1
+                && offered.as_ref().is_some_and(|seen| seen.iter().next().is_none())
+            {
+                account.on_no_other_copy();
+            }
+
             let stream = InboundStream { receiver, replicator, account, from: peer, offered };
 
             let ended = stream.run(&mut call.frames, &call.receipts).await;

@@ -61,6 +61,10 @@ impl Replica for Account {
         self.rollback_check.awaits_first_copy.store(false, Ordering::Release);
     }
 
+    fn on_no_other_copy(&self) {
+        self.end_peer_wait();
+    }
+
     fn watch(&self) -> watch::Receiver<Option<Arc<Snapshot>>> {
         Self::watch(self)
     }

@@ -1,6 +1,8 @@
 //! Accounts whose mail is in mbox files.
 
 use super::*;
+use crate::fixtures::node::eventually;
+use crate::fixtures::pair::{Pair, prepared_pair};
 
 #[test]
 fn dovecots_mbox_files_are_served_and_written_back() {
@@ -59,4 +61,24 @@ fn appended_mail_arrives_once_and_whole() {
     shell(&node, &format!("chmod -R a+w spool {HOME}/mail"));
     node.roost(&["account", "delete", ADA, "--yes"]).ok();
     assert_eq!(subjects(&node), "");
+}
+
+#[test]
+fn an_mbox_keeps_its_uids_if_the_other_new_site_gets_mail_first() {
+    let Pair { mut a, mut b, _pki } = prepared_pair([("", ""), ("", "")]);
+    a.write(
+        "spool/ada",
+        "From a@b Mon Jan  1 00:00:00 2024\nX-IMAPbase: 1234567 17\nX-UID: 17\nSubject: old\n\ntext\n\n",
+    );
+    a.add_mail_keys(&format!("location = \"mbox:~/mail:INBOX={}/%n\"", a.path("spool").display()));
+    a.start_again();
+    b.start_again();
+    b.wait_for_peers(true);
+
+    eventually("the delivery", || b.deliver_to(ADA, "new").starts_with("250").then_some(()));
+    for site in [&a, &b] {
+        eventually("both messages", || (site.inbox_count(ADA) == 2).then_some(()));
+        let inbox = &account(&imap(site))["INBOX"];
+        assert_eq!((inbox.uid_validity, inbox.messages.keys().next()), (1_234_567, Some(&17)));
+    }
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 
 use crate::deployment::{ADA, Deployment, GRACE, LARGE, LOVELACE, Layout, Node, PASSWORD, eventually};
+use crate::{V0_3, releases};
 
 /// The binaries of a release and of this build.
 pub struct Builds<'a> {
@@ -35,6 +36,32 @@ pub fn after_upgrade(binary: &Path, release: &Path) -> Result<()> {
         node.deliver(ADA, "next")?;
         expect(deployment, "ada", &["next"])?;
         expect(deployment, "lovelace", &["one", "two", "five", "last"])
+    })
+}
+
+/// Opens a tree in which release 0.3.0 has left a renamed account in the directory of its first name.
+pub fn relocation(binary: &Path) -> Result<()> {
+    let release =
+        releases().into_iter().find(|release| release.ends_with(V0_3)).context("no such release")?;
+    let deployment =
+        Deployment::prepare(binary, layout(&[1]), Some(&release.join("data/catalog.tar.gz")), "")?;
+    deployment.nodes[0].edit_config("path = \"users\"", "path = \"data/users\"")?;
+    let former = deployment.path("data/mail-a/example.org/ada");
+
+    run(deployment, |deployment| {
+        let node = &deployment.nodes[0];
+        let all_mail = format!("fetch {LOVELACE} text all");
+        let before = node.json(&all_mail)?;
+        eventually("the verdict names the home", || {
+            let verdict = node.run("check", "")?.combined_output();
+            ensure!(verdict.contains("example.org/ada") && verdict.contains("account relocate"), "{verdict}");
+            Ok(())
+        })?;
+
+        node.json("account relocate -A")?;
+        ensure!(!former.exists(), "the home has not moved");
+        ensure!(node.json(&all_mail)? == before, "the mail has changed");
+        eventually("all is well", || node.json("check")).map(drop)
     })
 }
 

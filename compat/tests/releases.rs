@@ -80,6 +80,11 @@ fn an_upgrade_lists_departed_users_and_follows_userdb_account() -> Result<()> {
     releases().iter().try_for_each(|release| account_changes::after_upgrade(&roost_binary()?, release))
 }
 
+#[test]
+fn a_home_that_release_0_3_0_left_under_a_former_name_is_reported_and_moved() -> Result<()> {
+    account_changes::relocation(&roost_binary()?)
+}
+
 /// The start of a test's name tells `cargo xtask` which release to build.
 fn with_release(test: fn(&Builds) -> Result<()>) -> Result<()> {
     let previous = std::env::var("ROOST_PREVIOUS_BIN")

@@ -10,6 +10,7 @@
 //! options of `auth`, and `node` builds the others.
 
 mod check;
+mod duration;
 mod file;
 mod listener;
 mod location;
@@ -22,8 +23,10 @@ mod section;
 mod sections;
 mod user_path;
 mod value;
+mod warnings;
 
 pub use check::{is_host_and_port, is_label};
+pub use duration::MailPeriod;
 pub use file::{ConfigError, load};
 pub use listener::Listener;
 pub use location::{MailLayout, MailLocation};
@@ -37,8 +40,8 @@ pub use sections::{
     Acl, Alternative, Api, ApiToken, Auth, Backup, BackupDestination, BackupKeep, Cluster, ClusterTls,
     Config, Dict, DictMap, Encryption, Events, ImapSieve, Jmap, Limits, Listen, Lmtp, Log, Lua, Mail,
     Mailbox, Member, Metrics, Node, Objects, PassdbEntry, PublicNamespace, Quirks, Quota, QuotaWarning,
-    Replication, ReplicationSite, ReplicationUsers, Retention, RetentionPeriod, ScoreHeader, Search, Sieve,
-    Sni, Tls, VirtualMailbox, Webhook,
+    Replication, ReplicationSite, ReplicationUsers, Retention, ScoreHeader, Search, Sieve, Sni, Tls,
+    VirtualMailbox, Webhook,
 };
 pub use user_path::UserPath;
 pub use value::{

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use auth::passdb::SecretText;
 use toml::de::DeValue;
@@ -23,7 +22,7 @@ fn wrong_type<T>(what: &str, value: &DeValue<'_>) -> Result<T, String> {
     Err(format!("this is a TOML {}; write {what}", value.type_str()))
 }
 
-fn text<'a>(what: &str, value: &'a DeValue<'_>) -> Result<&'a str, String> {
+pub(crate) fn text<'a>(what: &str, value: &'a DeValue<'_>) -> Result<&'a str, String> {
     value.as_str().map_or_else(|| wrong_type(what, value), Ok)
 }
 
@@ -133,41 +132,6 @@ impl<V: Value> Value for BTreeMap<String, V> {
             .filter_map(|(key, value)| Some(format!("{} = {}", quoted(key), value.toml()?)))
             .collect();
         (!pairs.is_empty()).then(|| format!("{{ {} }}", pairs.join(", ")))
-    }
-}
-
-const DURATION: &str = "a duration with its unit, such as \"250ms\", \"30s\", \"10m\", \"2h\" or \"7d\"";
-const YEAR_MS: u64 = 31_557_600_000;
-const DURATION_UNITS: [(&str, u64); 6] =
-    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000), ("y", YEAR_MS)];
-
-/// Reads a duration of at most this many years. The bound keeps deadlines from overflowing.
-pub(crate) fn read_duration(value: &DeValue<'_>, (years, in_words): (u64, &str)) -> Result<Duration, String> {
-    let text = text(DURATION, value)?.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit = DURATION_UNITS.iter().find(|(name, _)| *name == unit.trim_start());
-    let (Ok(number), Some((_, factor))) = (number.parse::<u64>(), unit) else {
-        return Err(format!("{text:?} is not a duration; write {DURATION}"));
-    };
-
-    let duration = number
-        .checked_mul(*factor)
-        .map(Duration::from_millis)
-        .filter(|duration| *duration <= Duration::from_millis(years * YEAR_MS));
-    duration.ok_or_else(|| format!("{text:?} is more than {in_words} years"))
-}
-
-impl Value for Duration {
-    fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
-        read_duration(value, (10, "ten"))
-    }
-
-    fn toml(&self) -> Option<String> {
-        let millis = u64::try_from(self.as_millis()).unwrap_or(u64::MAX);
-        let fits = |(_, factor): &&(&str, u64)| millis > 0 && millis.is_multiple_of(*factor);
-        let (unit, factor) = DURATION_UNITS.iter().rev().find(fits).unwrap_or(&("s", 1000));
-        Some(quoted(&format!("{}{unit}", millis / factor)))
     }
 }
 

@@ -71,13 +71,16 @@ impl RequestCounter {
             let Some(method) = [b"PUT /", b"GET /"].iter().position(|start| bytes.starts_with(*start)) else {
                 return Action::Forward(Duration::ZERO);
             };
-            counted[method].fetch_add(1, Ordering::Relaxed);
+            // A node renews its claim in the background.
+            if !String::from_utf8_lossy(bytes).lines().next().is_some_and(|line| line.contains("/claim ")) {
+                counted[method].fetch_add(1, Ordering::Relaxed);
+            }
             Action::Forward(delay)
         });
         Self { address: proxy.address(), _proxy: proxy, counts }
     }
 
-    /// The numbers of PUT and of GET requests since the last call.
+    /// The numbers of PUT and of GET requests for mail since the last call.
     pub fn take(&self) -> [usize; 2] {
         self.counts.each_ref().map(|count| count.swap(0, Ordering::Relaxed))
     }

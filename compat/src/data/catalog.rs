@@ -1,11 +1,11 @@
-//! The fixture of the account catalog. An account has been renamed twice, and its home is still the directory of its
+//! The fixture of the account catalog. An account has been renamed twice. Release 0.3.0 left its home in the directory of its
 //! first name, which the user database no longer has. Another account has lost its user, and a third was merged.
 //!
 //! No fact names a directory, so a later build may move the home.
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use super::{Contents, SMALL, view};
 use crate::V0_3;
@@ -43,9 +43,6 @@ fn populate(deployment: &mut Deployment) -> Result<()> {
         set_users(deployment, &[new, GRACE])?;
         node.deliver(new, subject)?;
     }
-
-    let is_home = |name: &str| deployment.path("data/mail-a/example.org").join(name).exists();
-    ensure!(is_home("ada") && !is_home("lovelace"), "the home has followed the name");
     Ok(())
 }
 

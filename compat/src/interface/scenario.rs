@@ -85,6 +85,11 @@ mailbox unsubscribe GRACE Projects
 dsync mirror GRACE --with DIRECTORY/released
 adopt DIRECTORY/data/mail-a/example.org/grace/mdbox --user GRACE --dry-run
 account list
+account relocate -A
+account delete ADA --dry-run
+account rename ADA countess@example.org --dry-run
+domain rename example.org example.com --dry-run
+domain delete example.org --dry-run
 password add ADA phone --services imap --expires 90d
 password list ADA
 password revoke ADA phone

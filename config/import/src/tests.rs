@@ -302,8 +302,10 @@ fn mbox_compression_and_expiry_carry_over() {
          namespace inbox {;mailbox Trash {;autoexpunge = 2 weeks;};}",
     );
     assert_eq!((unsupported.as_str(), config.mail.compression), ("", config::Compression::Gz));
-    assert!(config.mail.location.unwrap().mbox_inbox.is_some() && !config.mail.hold_expunged.is_zero());
-    assert_eq!(config.mail.mailbox[0].autoexpunge.as_secs(), 14 * 86_400);
+    assert!(
+        config.mail.location.unwrap().mbox_inbox.is_some() && !config.mail.hold_expunged.length.is_zero()
+    );
+    assert_eq!(config.mail.mailbox[0].autoexpunge.length.as_secs(), 14 * 86_400);
 }
 
 #[test]

@@ -83,7 +83,8 @@ fn broken_files(options: &auth::Options) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (driver, _) in options.passdbs.iter().chain(&options.masters) {
         if let PassdbOptions::PasswdFile(file) = driver
-            && let Ok(audit) = PasswdFile::audit(file, options.default_realm.as_deref(), &DiskFs::new())
+            && let Ok(audit) =
+                PasswdFile::audit(file, options.default_realm.as_deref(), &DiskFs::new(), |_| Vec::new())
             && audit.locked_out > 0
         {
             let text = format!(

@@ -169,7 +169,7 @@ fn values_of_the_wrong_kind_say_what_to_write() {
     refused("[mail]\nobserve = 10\n", 2, &["integer", "\"30s\""]);
     refused("[mail]\nobserve = \"10\"\n", 2, &["not a duration", "\"30s\""]);
     refused("[mail]\nobserve = \"99999999999999999999s\"\n", 2, &["not a duration"]);
-    refused("[mail]\nobserve = \"9999999999d\"\n", 2, &["ten years"]);
+    refused("[mail]\nobserve = \"9999999999d\"\n", 2, &["10 years"]);
     refused("[limits]\nmessage_size = \"64X\"\n", 2, &["not a size", "\"64M\""]);
     refused("[listen]\npeer = \"localhost\"\n", 2, &["not an address", "127.0.0.1:1143"]);
     refused("[listen]\npeer = \"unix:\"\n", 2, &["names no path"]);

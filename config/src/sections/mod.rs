@@ -48,7 +48,7 @@ pub use node::Node;
 pub use quirks::Quirks;
 pub use quota::{Quota, QuotaWarning};
 pub use replication::{Replication, ReplicationSite, ReplicationUsers};
-pub use retention::{Retention, RetentionPeriod};
+pub use retention::Retention;
 pub use search::Search;
 pub use sieve::{ImapSieve, ScoreHeader, Sieve};
 pub use tls::{Sni, Tls};

@@ -4,28 +4,50 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use model::MailboxName;
-use nfs_compat::{EntryKind, Fs, Result};
-use store::dovecot::{LegacyStore, Location};
+use nfs_compat::{EntryKind, Fs};
+use store::dovecot::{LegacyStore, Location, read, store_in, stores_in};
 
-/// The usual names of a store in a home.
-const STORES: [&str; 6] = ["Maildir", "mdbox", "sdbox", "mail", "maildir", ".maildir"];
+use crate::run::SyncError;
 
-/// Returns the Maildir, mdbox or sdbox that `path` is or contains.
-pub(super) fn find_store(fs: &dyn Fs, path: &Path) -> Result<Option<Location>> {
+/// Names that adoption needs a mail location for.
+const FURTHER_STORES: [&str; 2] = ["maildir", ".maildir"];
+
+/// Returns the Maildir, mdbox or sdbox that `path` is or contains. Of several, that is the one with mail.
+pub(super) fn find_store(fs: &dyn Fs, path: &Path) -> Result<Option<Location>, SyncError> {
     let is_store = ["cur", "mailboxes", "INBOX"].iter().any(|name| is_directory(fs, &path.join(name)));
     if is_store {
-        return Location::recognise(fs, path);
+        return Ok(Location::recognise(fs, path)?);
     }
 
-    for root in STORES.map(|name| path.join(name)) {
-        if is_directory(fs, &root)
-            && let Some(found) = Location::recognise(fs, &root)?
-        {
-            let attachments = Some(path.join("attachments")).filter(|found| is_directory(fs, found));
-            return Ok(Some(Location { attachments, ..found }));
+    let mut stores = stores_in(fs, path)?;
+    stores.retain(|store| store.root != path);
+    for name in FURTHER_STORES {
+        stores.extend(store_in(fs, path, name)?);
+    }
+    let Some(found) = with_mail(fs, stores)? else { return Ok(Location::recognise(fs, path)?) };
+
+    let attachments = Some(path.join("attachments")).filter(|found| is_directory(fs, found));
+    Ok(Some(Location { attachments, ..found }))
+}
+
+/// The only store with mail, or else the first. As in adoption, two with mail leave it open which one was in use.
+fn with_mail(fs: &dyn Fs, mut stores: Vec<Location>) -> Result<Option<Location>, SyncError> {
+    if stores.len() < 2 {
+        return Ok(stores.pop());
+    }
+
+    let mut used = Vec::new();
+    for store in &stores {
+        if read(fs, store)?.has_messages() {
+            used.push(store);
         }
     }
-    Location::recognise(fs, path)
+    if let [one, other, ..] = used[..] {
+        let why =
+            format!("both {} and {} have mail: name one of them", one.root.display(), other.root.display());
+        return Err(SyncError::Refused(why));
+    }
+    Ok(used.pop().or(stores.first()).cloned())
 }
 
 /// If the mbox files in `store` were read from a home, names those in its `mail` directory as Dovecot does.

@@ -79,7 +79,7 @@ impl Table {
     fn name_today(&self, mut account: AccountRef) -> Option<UserName> {
         for _ in 0..MERGES_MAX {
             let record = self.entry(&account.key).record;
-            let mut deletions = record.deletions.iter();
+            let mut deletions = record.deletions.iter().filter(|deletion| !deletion.is_hand_back());
             let Some(deletion) = deletions.find(|deletion| deletion.at_us > account.generation) else {
                 // Until a conflict over the name is resolved, it leads to another person.
                 let has_name = self.renamed(record.name()).is_none_or(|key| *key == record.key);
@@ -193,6 +193,21 @@ mod tests {
         let mut record = table.entry(&name(key)).record;
         record.delete(now_us, SiteId::new(1), Some(Vec::new()), cause);
         table.merge(record.into());
+    }
+
+    #[test]
+    fn a_user_who_is_handed_back_stays_the_same_person() {
+        let mut table = Table::default();
+        rename(&mut table, "ada", "lovelace", 10);
+        let mut record = table.entry(&name("ada")).record;
+        record.hand_back(20, SiteId::new(1).unwrap(), Vec::new());
+        assert!(record.is_handed_back());
+        table.merge(record.into());
+        assert_eq!([today(&table, "ada", 5), today(&table, "lovelace", 15)], ["lovelace"; 2]);
+
+        delete(&mut table, "ada", 30, DeletionCause::Command);
+        assert!(!table.entry(&name("ada")).record.is_handed_back());
+        assert_eq!([today(&table, "ada", 5), today(&table, "lovelace", 15)], ["nobody"; 2]);
     }
 
     fn today(table: &Table, user: &str, at_us: u64) -> String {

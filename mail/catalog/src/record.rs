@@ -16,6 +16,9 @@ pub type Generation = u64;
 /// An account of the new name that is this much older than a rename is not taken for the renamed user's.
 const EARLY_USE_US: u64 = 7 * 24 * 3600 * 1_000_000;
 
+/// See [`AccountRecord::hand_back`].
+const HANDED_BACK: &str = "~handed-back";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountRecord {
     /// The name that the id is derived from. It never changes.
@@ -93,6 +96,13 @@ pub enum DeletionCause {
     Merged {
         into: AccountRef,
     },
+}
+
+impl Deletion {
+    /// Whether the user has only gone back to another server, with an export of the mail.
+    pub fn is_hand_back(&self) -> bool {
+        matches!(&self.users[..], [name] if name.as_str() == HANDED_BACK)
+    }
 }
 
 /// Returns `LOCAL~SUFFIX@DOMAIN`, the form of the names that Roost makes up.
@@ -197,6 +207,25 @@ impl AccountRecord {
         if let Some(deletion) = self.deletions.pop_last() {
             self.deletions.insert(Deletion { users, ..deletion });
         }
+    }
+
+    /// Ends the current generation for a user who goes back to another server. `exported` is what went along.
+    ///
+    /// The format has no cause for this, so it is a deletion that frees a made-up name instead of the user's. Release
+    /// 0.3.0 takes it for a plain deletion, and also keeps the user's rights to other accounts.
+    pub fn hand_back(&mut self, now_us: u64, site: SiteId, exported: Vec<Dot>) {
+        self.delete(now_us, Some(site), Some(exported), DeletionCause::Command);
+        self.set_deleted_users(UserName::parse(HANDED_BACK, None).into_iter().collect());
+    }
+
+    /// Whether the current generation follows a hand-back, and so belongs to the same person.
+    pub fn follows_hand_back(&self) -> bool {
+        self.deletions.last().is_some_and(Deletion::is_hand_back)
+    }
+
+    /// Whether another server has the user, because no site has adopted the mail again.
+    pub fn is_handed_back(&self) -> bool {
+        self.follows_hand_back() && !self.exists()
     }
 
     /// Adds a naming to the current generation.

@@ -3,6 +3,7 @@
 //! Requests run on a runtime of their own, so that blocked store threads never depend on the node's.
 
 mod cache;
+mod claim;
 mod client;
 mod reader;
 mod tree;
@@ -23,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
 use cache::{BLOCK_BYTES, BlockCache};
+pub use claim::{Claim, FOREIGN_CLAIM};
 use client::S3Client;
 pub use tree::ObjectTree;
 
@@ -49,6 +51,8 @@ pub struct Options {
     pub site: String,
     pub cache_directory: PathBuf,
     pub cache_bytes: u64,
+    /// A directory on the mail volume for the site's [`Claim`].
+    pub claim_directory: PathBuf,
 }
 
 /// The bucket of a site.
@@ -56,6 +60,8 @@ pub struct SiteBucket {
     connection: Arc<Connection>,
     prefix: String,
     cache: BlockCache,
+    fs: Arc<dyn Fs>,
+    claim_directory: PathBuf,
 }
 
 /// Runs the requests to one bucket.
@@ -77,13 +83,24 @@ impl SiteBucket {
     pub fn new(options: Options, fs: Arc<dyn Fs>) -> io::Result<Arc<Self>> {
         let connection = Connection::new(&options.access)?;
         let prefix = format!("{}/{}", connection.prefix, options.site);
-        let cache = BlockCache::new(fs, options.cache_directory, options.cache_bytes);
-        Ok(Arc::new(Self { connection, prefix, cache }))
+        let cache = BlockCache::new(Arc::clone(&fs), options.cache_directory, options.cache_bytes);
+        Ok(Arc::new(Self { connection, prefix, cache, fs, claim_directory: options.claim_directory }))
     }
 
     /// Whether the last request failed.
     pub fn is_failing(&self) -> bool {
         self.connection.is_failing.load(Ordering::Relaxed)
+    }
+
+    /// Writes and deletes a small object. Blocking.
+    pub fn test_write(&self, node: u8) -> Result<()> {
+        let key: Key = format!("{}/health/node-{node}", self.prefix).into();
+        self.connection.upload(&key, Bytes::from_static(b"A test write.\n"))?()?;
+
+        if let Err(error) = self.connection.delete(&key, std::slice::from_ref(&key)) {
+            tracing::debug!(%error, "cannot delete the test object; the next test replaces it");
+        }
+        Ok(())
     }
 
     pub fn of_account(self: &Arc<Self>, account: impl std::fmt::Display) -> Arc<dyn Bucket> {
@@ -252,6 +269,11 @@ impl Bucket for AccountBucket {
     }
 
     fn delete(&self, names: &[String]) -> Result<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.site.check_may_delete()?;
+
         let keys: Vec<Key> = names.iter().map(|name| self.key(name)).collect();
         for key in &keys {
             self.site.cache.remove(key);

@@ -16,6 +16,7 @@ pub trait Bucket: Send + Sync {
     fn open(&self, name: &str, use_cache: bool) -> Result<Box<dyn File>>;
     /// The names and sizes of all objects.
     fn list(&self) -> Result<Vec<(String, u64)>>;
+    /// Fails with [`nfs_compat::ErrorKind::NotPermitted`] if another copy of the site has claimed the objects.
     fn delete(&self, names: &[String]) -> Result<()>;
 }
 

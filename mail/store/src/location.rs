@@ -16,7 +16,7 @@ use model::AccountId;
 use nfs_compat::publish::publish_new;
 use nfs_compat::{Error, ErrorKind, Fs, Result, publish};
 
-use crate::dovecot::{Layout, Location, StoreKind};
+use crate::dovecot::{HOME_STORES, Layout, Location, StoreKind};
 use crate::paths::{Home, LOCATION};
 
 const NOTE_BYTES_MAX: u64 = 16 << 10;
@@ -93,8 +93,7 @@ impl ConfiguredLocation {
 
     /// True if this location has a store that the account does not use, but would use if it were created now.
     pub fn is_unused(&self, fs: &dyn Fs, home: &Home, claimant: &Claimant<'_>) -> Result<bool> {
-        let is_usual =
-            ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| home.home().join(name) == self.root);
+        let is_usual = HOME_STORES.iter().any(|name| home.home().join(name) == self.root);
         if is_usual || home.configured_store().is_some() || self.find(fs)?.is_none() {
             return Ok(false);
         }

@@ -8,6 +8,7 @@
 //! ALTERNATIVE/.roost/site     the site that owns the alternative volume
 //! ROOT/.roost/stores/         accounts' claims on stores outside homes (path built by the node)
 //! ROOT/.roost/owners/         the uid of each account that has its own (path built by the node)
+//! ROOT/.roost/bucket/         the token of the site's claim to its objects
 //! ROOT/.roost/catalog/        the account catalog
 //! ROOT/.roost/renamed/        the catalog's renames, for release 0.2.0; likewise deleted/
 //! ROOT/.roost/holds/          a copy of each legal hold
@@ -52,6 +53,8 @@ pub struct StorageOptions {
     pub encoding: Encoding,
     /// The account's part of the site's bucket.
     pub bucket: Option<Arc<dyn Bucket>>,
+    /// The account's generation in the catalog. All generations share that part of the bucket.
+    pub generation: u64,
     /// Whether a new account keeps its messages in the bucket.
     pub prefers_objects: bool,
     pub mbox: Option<MboxStore>,
@@ -259,6 +262,10 @@ pub fn renamed(root: &Path) -> PathBuf {
 
 pub fn deleted(root: &Path) -> PathBuf {
     root.join(".roost").join("deleted")
+}
+
+pub fn bucket_claim(root: &Path) -> PathBuf {
+    root.join(".roost").join("bucket")
 }
 
 pub fn holds(root: &Path) -> PathBuf {

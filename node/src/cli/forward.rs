@@ -8,7 +8,7 @@ use rpc::admin::{Declined, Event, ForwardContext, Replies};
 use super::exit::Exit;
 use super::output::Context;
 use super::target::CommandTarget;
-use super::{Command, dispatch};
+use super::{Cli, Command, dispatch, shared_query};
 use crate::admin::routing::CommandPlacement;
 use crate::admin::{AdminContext, AdminError, routing};
 
@@ -16,24 +16,41 @@ use crate::admin::{AdminContext, AdminError, routing};
 pub(crate) async fn run(context: &Context, command: Command) -> Result<Exit, AdminError> {
     // For a forwarded command, `admit` has already checked ownership.
     if context.forwarded().is_none()
-        && let Some(user) = command.target().single_user(context).await?
+        && let Some(exit) = run_elsewhere(context, &command).await?
     {
-        let call = routing::forwarded_call(context.words.clone());
-        if let CommandPlacement::At(node, started) = routing::begin(&context.running, &user, &call).await? {
-            let mut replies = started.run(context.take_input().await);
-            loop {
-                match next_event(context, node, &mut replies).await? {
-                    Event::Finished(code) => return Exit::from_code(code),
-                    event @ (Event::Stdout(_) | Event::Stderr(_) | Event::Progress(_)) => {
-                        context.out.relay(event).await?
-                    }
-                }
+        return Ok(exit);
+    }
+    let Some(words) = shared_query::redirect(context, &command).await? else {
+        // The futures of all commands together are too large for the stack.
+        return Box::pin(dispatch(context, command)).await;
+    };
+
+    let command = Cli::from_arguments(&words)?.command;
+    let context =
+        Context { admin: context.admin.clone(), out: context.out.clone(), json: context.json, words };
+    match run_elsewhere(&context, &command).await? {
+        Some(exit) => Ok(exit),
+        None => Box::pin(dispatch(&context, command)).await,
+    }
+}
+
+/// Returns `None` if the command has to run here.
+async fn run_elsewhere(context: &Context, command: &Command) -> Result<Option<Exit>, AdminError> {
+    let Some(user) = command.target().single_user(context).await? else { return Ok(None) };
+    let call = routing::forwarded_call(context.words.clone());
+    let CommandPlacement::At(node, started) = routing::begin(&context.running, &user, &call).await? else {
+        return Ok(None);
+    };
+
+    let mut replies = started.run(context.take_input().await);
+    loop {
+        match next_event(context, node, &mut replies).await? {
+            Event::Finished(code) => return Exit::from_code(code).map(Some),
+            event @ (Event::Stdout(_) | Event::Stderr(_) | Event::Progress(_)) => {
+                context.out.relay(event).await?
             }
         }
     }
-
-    // The futures of all commands together are too large for the stack.
-    Box::pin(dispatch(context, command)).await
 }
 
 /// Accepts a forwarded command if this node owns its account, or if it is a command that fans out.

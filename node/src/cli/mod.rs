@@ -28,8 +28,10 @@ mod prompt;
 mod reference;
 pub(crate) mod select_users;
 mod setup;
+mod shared_query;
 mod table;
 pub(crate) mod target;
+mod typed_time;
 #[cfg(test)]
 mod wire_tests;
 
@@ -188,6 +190,12 @@ pub(crate) enum Command {
     /// List, delete and rename accounts, or recover from data loss
     #[command(subcommand)]
     Account(commands::account::AccountCommand),
+    /// Rename or delete all accounts of a domain
+    #[command(subcommand)]
+    Domain(commands::domain::DomainCommand),
+    /// Manage the site's objects in its bucket
+    #[command(subcommand)]
+    Objects(commands::objects::ObjectsCommand),
     /// Rebuild derived files
     #[command(subcommand)]
     Index(commands::index::IndexCommand),
@@ -248,6 +256,10 @@ pub fn main() -> ExitCode {
 }
 
 fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
+    for warning in typed_time::warnings(words.iter().filter_map(|word| word.to_str())) {
+        exit::eprint_line(format_args!("warning: {warning}"));
+    }
+
     let outcome = match cli.command {
         Command::Demo(args) => demo::run(&args, cli.globals.json),
         Command::Init(args) => setup::init::run(&args, &cli.globals),
@@ -320,6 +332,8 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Verify(_)
         | Command::Journal(_)
         | Command::Account(_)
+        | Command::Domain(_)
+        | Command::Objects(_)
         | Command::Index(_)
         | Command::Stats(_)
         | Command::Explain(_)
@@ -376,6 +390,8 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
             commands::journal::show(context, &args).await
         }
         Command::Account(command) => commands::account::run(context, command).await,
+        Command::Domain(command) => commands::domain::run(context, command).await,
+        Command::Objects(command) => commands::objects::run(context, command).await,
         Command::Index(command) => commands::index::run(context, &command).await,
         Command::Check => commands::check::run(context).await,
         Command::Stats(_) => commands::stats::run(context).await,

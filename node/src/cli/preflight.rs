@@ -11,6 +11,7 @@ use config::{Config, Endpoint};
 use nfs_compat::{DiskFs, EntryKind, Fs};
 use nix::unistd::{AccessFlags, access};
 
+use crate::accounts::quota::Quotas;
 use crate::budgets::descriptors::{self, FileLimit};
 use crate::delivery::global_scripts::GlobalScripts;
 use crate::delivery::run_scripts;
@@ -35,7 +36,7 @@ pub(super) struct PreflightReport {
 
 /// Runs all checks. If the process runs as root, it permanently switches to the user in `node.run_as`.
 pub(super) fn examine(config: &Config) -> PreflightReport {
-    let mut report = PreflightReport::default();
+    let mut report = PreflightReport { warnings: config.warnings(), ..PreflightReport::default() };
     let fs = DiskFs::new();
     if config.listen.all().next().is_none()
         && config.listen.peer.is_none()
@@ -187,9 +188,14 @@ impl PreflightReport {
             self.check_path("auth.userdb", file, EntryKind::File, AccessFlags::R_OK);
         }
 
+        let quotas = Quotas::new(config);
+        let check_quota = |fields: &BTreeMap<String, String>| {
+            let (_, errors) = quotas.resolve(fields, None);
+            errors.iter().map(|error| format!("{error}; the rule is ignored")).collect()
+        };
         for (passdb, _) in passdbs.into_iter().chain(masters) {
             let PassdbOptions::PasswdFile(file) = passdb else { continue };
-            match PasswdFile::audit(&file, config.auth.default_realm.as_deref(), fs) {
+            match PasswdFile::audit(&file, config.auth.default_realm.as_deref(), fs, check_quota) {
                 Ok(audit) => {
                     if audit.users == 0 {
                         self.warnings.push(format!("{} has no users", file.path.display()));

@@ -4,7 +4,7 @@ use auth::{ListedUser, UserName, UserRecord};
 use clap::Args;
 use model::ownership::OwnerNode;
 use model::user::account_id;
-use model::wildcard;
+use model::user_pattern;
 
 use crate::admin::listing::{FoundUser, Listing};
 use crate::admin::users::is_pattern;
@@ -60,11 +60,16 @@ impl SelectedUser {
         }
     }
 
-    pub(crate) fn owner(&self, context: &AdminContext) -> OwnerNode {
+    /// The key of the account.
+    pub(crate) fn account(&self) -> &UserName {
         let (Self::Found(UserRecord { account, .. })
         | Self::Listed(ListedUser { account, .. })
         | Self::IfCurrent(ListedUser { account, .. })) = self;
-        context.running.services.router.owner(account_id(account))
+        account
+    }
+
+    pub(crate) fn owner(&self, context: &AdminContext) -> OwnerNode {
+        context.running.services.router.owner(account_id(self.account()))
     }
 
     pub(crate) async fn find(self, context: &AdminContext) -> Result<Option<UserRecord>, AdminError> {
@@ -133,7 +138,7 @@ pub(crate) async fn resolve_users(
         return Ok(SelectedUsers { many: true, ..one(context.find_user(user).await?, words) });
     }
     if let Some(pattern) = selector.wildcard() {
-        return matching(context, &pattern.to_ascii_lowercase(), words).await;
+        return matching(context, pattern, words).await;
     }
     if let Some(user) = &selector.pattern {
         return Ok(one(context.find_user(user).await?, words));
@@ -164,7 +169,7 @@ async fn matching(
 
     let Listing { users: all, failure } = context.listing("", None).await;
     let mut users = Vec::new();
-    for listed in all.into_iter().filter(|listed| wildcard::matches(pattern, listed.user.as_str())) {
+    for listed in all.into_iter().filter(|listed| user_pattern::matches(pattern, listed.user.as_str())) {
         // A listing can have names that no lookup finds, such as disabled users.
         let has_account = services.directory.catalog.read().entry(&listed.account).record.exists();
         if has_account || !matches!(services.auth.lookup(listed.user.as_str()).await, Ok(None)) {

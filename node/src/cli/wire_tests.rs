@@ -49,7 +49,7 @@ fn account_operations_travel_as_their_commands() {
     check(for_ada(RecalcQuota), "quota recalc -- ada");
     check(for_ada(MergeAccount { into: "grace".to_owned() }), "account merge -- ada grace");
     check(for_ada(DeleteAccount), "account delete --yes -- ada");
-    check(for_ada(RenameAccount { new_name: text() }), "account rename -- ada -x");
+    check(for_ada(RenameAccount { new_name: text(), dry_run: false }), "account rename -- ada -x");
     check(for_ada(MarkRestored), "account restored -- ada");
     check(for_ada(ReportLoss), "account accept-loss --dry-run -- ada");
     check(for_ada(AcceptLoss), "account accept-loss --yes -- ada");

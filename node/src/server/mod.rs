@@ -601,6 +601,9 @@ async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)
     for (protocol, address) in addresses {
         tracing::info!(%protocol, %address, "listening");
     }
+    for warning in running.config.warnings() {
+        tracing::warn!("{warning}");
+    }
 
     if let Err(why) = running.replicator.await_catalogs().await {
         tracing::warn!("logins and deliveries are deferred: {why}");

@@ -43,18 +43,18 @@ pub fn limits(config: &Config) -> Limits {
     Limits {
         mailboxes: config.limits.mailboxes,
         reserve_percent: config.limits.volume_reserve_percent,
-        hold: config.mail.hold,
-        hold_expunged: config.mail.hold_expunged,
+        hold: config.mail.hold.length,
+        hold_expunged: config.mail.hold_expunged.length,
         autoexpunge: config
             .mail
             .mailbox
             .iter()
-            .filter(|mailbox| !mailbox.autoexpunge.is_zero())
+            .filter(|mailbox| !mailbox.autoexpunge.length.is_zero())
             .map(|mailbox| {
                 (
                     MailboxName::new(&mailbox.name)
                         .map_or_else(|_| mailbox.name.clone(), |name| name.to_string()),
-                    mailbox.autoexpunge,
+                    mailbox.autoexpunge.length,
                 )
             })
             .collect(),

@@ -90,6 +90,7 @@ pub fn bucket(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<SiteBucket>
         site: config.cluster.site.clone(),
         cache_directory: config.node.state_dir.join("objects"),
         cache_bytes: config.mail.objects.cache.0,
+        claim_directory: store::paths::bucket_claim(&config.mail.root),
     };
     SiteBucket::new(options, Arc::new(DiskFs::new())).map(Some).context("mail.objects")
 }

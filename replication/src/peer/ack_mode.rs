@@ -1,7 +1,7 @@
 //! Selects a user's replication mode. Each peer site has a mode, which per-user rules can override.
 
 use config::{ReplicationMode, ReplicationUsers};
-use model::wildcard;
+use model::user_pattern;
 
 /// The per-user rules. The first match overrides the peer's mode.
 pub(crate) struct AckModes(Vec<ReplicationUsers>);
@@ -12,9 +12,8 @@ impl AckModes {
     }
 
     pub(crate) fn for_user(&self, user: &str, site: ReplicationMode) -> ReplicationMode {
-        let names = |one: &&ReplicationUsers| {
-            one.users.iter().any(|pattern| wildcard::matches(&pattern.to_ascii_lowercase(), user))
-        };
+        let names =
+            |one: &&ReplicationUsers| one.users.iter().any(|pattern| user_pattern::matches(pattern, user));
         self.0.iter().find(names).map_or(site, |one| one.mode)
     }
 }

@@ -6,7 +6,7 @@
 //! - An account that is not shared behaves as if the peer did not exist.
 
 use config::{Direction, ReplicationSite, SiteRole};
-use model::{SiteId, wildcard};
+use model::{SiteId, user_pattern};
 use rpc::replication::Receipt;
 
 pub(crate) const NOT_ACCEPTED: &str =
@@ -22,8 +22,7 @@ pub(crate) struct PeerPolicy {
 
 impl PeerPolicy {
     pub(crate) fn new(peer: SiteId, site: &ReplicationSite) -> Self {
-        let users = site.users.iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-        Self { peer, users, direction: site.direction, may: site.may.clone() }
+        Self { peer, users: site.users.clone(), direction: site.direction, may: site.may.clone() }
     }
 
     pub(crate) fn may(&self, role: SiteRole) -> bool {
@@ -31,7 +30,7 @@ impl PeerPolicy {
     }
 
     fn shares(&self, user: &str) -> bool {
-        self.users.iter().any(|pattern| wildcard::matches(pattern, &model::user::original_name(user)))
+        self.users.iter().any(|pattern| user_pattern::matches(pattern, &model::user::original_name(user)))
     }
 
     pub(crate) fn sends_any(&self) -> bool {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use model::MailboxName;
 
 use super::Mail;
+use crate::duration::MailPeriod;
 use crate::file::Reader;
 use crate::section::section;
 use crate::value::Purpose;
@@ -25,14 +26,14 @@ section! {
         subscribe: bool = true,
         /// Messages are expunged this long after they were saved or moved here. "0s" keeps them. For this key,
         /// name may have the wildcards * and ?.
-        autoexpunge: Duration = Duration::ZERO,
+        autoexpunge: MailPeriod = MailPeriod::of(Duration::ZERO),
     }
 }
 
 pub(super) fn check(mail: &Mail, reader: &mut Reader<'_>) {
     let mut names = HashSet::new();
     for (index, mailbox) in mail.mailbox.iter().enumerate() {
-        if mailbox.create && !mailbox.autoexpunge.is_zero() && mailbox.name.contains('*') {
+        if mailbox.create && !mailbox.autoexpunge.length.is_zero() && mailbox.name.contains('*') {
             reader.complain_at(
                 &format!("mail.mailbox[{index}].create"),
                 "a pattern cannot be created; remove this key",

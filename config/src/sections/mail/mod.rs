@@ -11,6 +11,7 @@ use std::time::Duration;
 use toml::de::DeValue;
 
 use crate::check::{are_nested, check_duration};
+use crate::duration::MailPeriod;
 use crate::file::Reader;
 use crate::location::MailLocation;
 use crate::section::{Tables, section};
@@ -73,11 +74,11 @@ section! {
         observe: Duration = Duration::from_secs(10),
         /// How long deleted mailboxes and the messages of a mass removal are retained for `roost undo`. They use
         /// space on the volume but do not count towards the quota. "0s" disables retention.
-        hold: Duration = Duration::from_hours(7 * 24),
+        hold: MailPeriod = MailPeriod::of(Duration::from_hours(7 * 24)),
         /// How long expunged messages are retained for `roost undelete`. If users download and delete their
         /// mail, all of it uses space for this long. When the volume is nearly full, an account's retained
         /// messages are removed the next time it is used. "0s" disables retention.
-        hold_expunged: Duration = Duration::ZERO,
+        hold_expunged: MailPeriod = MailPeriod::of(Duration::ZERO),
         /// Whether to reclaim the space of expunged messages in mdbox and sdbox stores adopted from Dovecot.
         /// Enable it only when Dovecot will never open those stores again. After that, `roost release` is the
         /// only way to return to Dovecot.

@@ -82,15 +82,7 @@ impl Guest {
     }
 
     pub fn rights(&self, snapshot: &Snapshot, mailbox: MailboxId) -> Rights {
-        let list = snapshot.access.get(mailbox);
-        let Some(common) = self.public_rights.filter(|rights| !rights.is_empty()) else {
-            return list.map_or(Rights::NONE, |list| list.rights_of(&self.who));
-        };
-
-        // Negative entries apply to these rights too.
-        let entries = list.into_iter().flat_map(AccessList::iter).chain([("anyone", common)]);
-        let list: AccessList = entries.map(|(identifier, rights)| (identifier, rights.to_string())).collect();
-        list.rights_of(&self.who)
+        rights_of(&self.who, snapshot, mailbox, self.public_rights)
     }
 
     /// Builds the snapshot that the guest may see, and refreshes the cached rights.
@@ -186,4 +178,22 @@ impl Guest {
         let spelled = local.spelling_in(&|name| self.known.contains_key(name), &|| self.known.keys());
         self.known.get(&spelled).copied()
     }
+}
+
+/// A user's rights on another account's mailbox. `public_rights` are those that a public namespace gives every user.
+pub fn rights_of(
+    who: &AclPrincipal,
+    snapshot: &Snapshot,
+    mailbox: MailboxId,
+    public_rights: Option<Rights>,
+) -> Rights {
+    let list = snapshot.access.get(mailbox);
+    let Some(common) = public_rights.filter(|rights| !rights.is_empty()) else {
+        return list.map_or(Rights::NONE, |list| list.rights_of(who));
+    };
+
+    // Negative entries apply to these rights too.
+    let entries = list.into_iter().flat_map(AccessList::iter).chain([("anyone", common)]);
+    let list: AccessList = entries.map(|(identifier, rights)| (identifier, rights.to_string())).collect();
+    list.rights_of(who)
 }

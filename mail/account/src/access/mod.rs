@@ -10,5 +10,5 @@ mod sharing;
 
 pub use added_seen::AddedSeen;
 pub use authorize::Denied;
-pub use guest::{Guest, Purpose};
+pub use guest::{Guest, Purpose, rights_of};
 pub use sharing::{InboxName, PublicNamespace, SeenFlag, SharedAccount, Sharing};

@@ -158,6 +158,7 @@ impl Owner {
             owner.recover(now, loss)?;
         }
         owner.reconcile_store(now, is_new)?;
+        owner.warn_of_acl_files();
         Ok(owner)
     }
 

@@ -397,6 +397,12 @@ impl Authenticator {
         Ok(self.resolve(move |users| users.unresolved(&user)).await?.map(record))
     }
 
+    /// Whether another entry names this user's home. Only a passwd-file can tell.
+    pub async fn is_home_shared(&self, user: &UserName) -> Result<bool, Unavailable> {
+        let user = user.clone();
+        self.resolve(move |users| users.is_home_shared(&user)).await
+    }
+
     /// Returns the canonical form of a user name, with the default realm and the format applied,
     /// or `None` if it is invalid.
     pub fn name(&self, user: &str) -> Option<UserName> {

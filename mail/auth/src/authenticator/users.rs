@@ -265,9 +265,27 @@ impl UserResolver {
         Ok(())
     }
 
+    pub(super) fn is_home_shared(&self, user: &UserName) -> Result<bool, Unavailable> {
+        let Some((entry, passdb)) = first_entry(&self.userdbs, &Lookup::internal(user.clone()))? else {
+            return Ok(false);
+        };
+        Ok(!self.sharers(passdb, &entry.user)?.is_empty())
+    }
+
+    /// All users with this one's home, or none if it is not shared.
+    fn sharers(&self, passdb: &Database, user: &UserName) -> Result<Vec<PassdbEntry>, Unavailable> {
+        let mut sharers = passdb.driver.users_sharing_home(user)?.to_vec();
+        let own = sharers.iter().find(|entry| entry.user == *user);
+        let place = own.and_then(|entry| self.storage.storage_paths(entry));
+
+        // A default home may have moved since the database was read.
+        sharers.retain(|entry| self.storage.storage_paths(entry) == place);
+        Ok(if sharers.len() > 1 { sharers } else { Vec::new() })
+    }
+
     /// Returns the user whose account occupies a shared home, or `None` if the home is not shared.
     fn home_owner(&self, passdb: &Database, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
-        let sharers = passdb.driver.users_sharing_home(user)?;
+        let sharers = self.sharers(passdb, user)?;
         if sharers.is_empty() || passdb.rules.override_fields.contains_key("home") {
             return Ok(None);
         }

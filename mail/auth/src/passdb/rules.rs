@@ -70,7 +70,7 @@ impl Database {
 
     pub(crate) fn is_asked_for(&self, user: &UserName) -> bool {
         let patterns = self.rules.username_filter.iter();
-        let matches = |pattern: &str| model::wildcard::matches(&pattern.to_lowercase(), user.as_str());
+        let matches = |pattern: &str| model::user_pattern::matches(pattern, user.as_str());
         let mut wanted = patterns.clone().filter(|pattern| !pattern.starts_with('!')).peekable();
 
         (wanted.peek().is_none() || wanted.any(|pattern| matches(pattern)))

@@ -34,6 +34,7 @@ mod pages;
 mod partial;
 pub mod ranges;
 mod registers;
+mod returning;
 #[cfg(test)]
 mod tests;
 

@@ -24,7 +24,7 @@ use super::tree::Directory;
 use crate::courier;
 use crate::heal::LegacyDamage;
 
-pub(super) const FILE: &str = "dovecot-acl";
+pub(crate) const FILE: &str = "dovecot-acl";
 /// Enough for ten thousand names. A larger file is corrupt.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Prefix of group entries that take precedence over a user's own entry.

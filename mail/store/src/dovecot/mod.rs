@@ -13,7 +13,7 @@
 
 use nfs_compat::{Fs, Result};
 
-mod acl;
+pub(crate) mod acl;
 pub mod attributes;
 pub(crate) mod cache;
 mod damage;
@@ -22,6 +22,7 @@ mod decode;
 mod extent;
 mod fields;
 mod guids;
+mod home;
 mod index;
 mod index_flags;
 mod legacy;
@@ -42,6 +43,7 @@ pub use acl::LegacyAcl;
 pub use decode::DecodedMessage;
 pub use extent::{Attachment, Base64Lines, BodyExtent};
 pub use guids::Guids;
+pub use home::{HOME_STORES, store_in, stores_in};
 pub(crate) use legacy::names;
 pub use legacy::{DamagedMessage, Layout, LegacyMailbox, LegacyMessage, LegacyStore, Location, StoreKind};
 pub use maildirsize::MaildirQuota;

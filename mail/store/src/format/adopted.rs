@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use model::{EntryId, Epoch, Keyword, MailboxId, MailboxName, NameError};
-use nfs_compat::{Error, ErrorKind, Fs, Result};
+use nfs_compat::{Error, Fs, Result};
 
 use super::convert::{FormerStores, StoreType};
 use super::maildir::{self, Maildir};
@@ -87,9 +87,6 @@ impl Reference {
     }
 }
 
-/// The usual locations of legacy stores, relative to the home. The last is the home itself.
-const LEGACY_ROOTS: [&str; 5] = ["mdbox", "sdbox", "mail", "Maildir", ""];
-
 /// True if the store is read in place while new mail goes elsewhere. A Maildir++ in the standard location is
 /// served directly.
 fn is_read_only(name: &str, found: &Location, ours: &Path) -> bool {
@@ -122,7 +119,7 @@ impl AdoptedStore {
         if let Some(known) = self.location.get() {
             return Ok(Some(known));
         }
-        for name in LEGACY_ROOTS {
+        for name in dovecot::HOME_STORES {
             if let Some(mut found) = self.store_at(name)? {
                 let attachments = self.home.home().join("attachments");
                 found.attachments = self.fs.exists(&attachments)?.then_some(attachments);
@@ -137,21 +134,15 @@ impl AdoptedStore {
         if let Some(at) = self.home.configured_store() {
             return Ok(Some(at.clone()).filter(|at| at.layout != Layout::MaildirPlusPlus));
         }
-        let home = self.home.home();
-        let root = if name.is_empty() { home.to_owned() } else { home.join(name) };
-        let found = match Location::recognise(&*self.fs, &root) {
-            // A file or an ordinary directory with this name is the user's own data.
-            Err(error) if error.is_not_found() || error.kind == ErrorKind::NotADirectory => None,
-            found => found?,
-        };
+        let found = dovecot::store_in(&*self.fs, self.home.home(), name)?;
         Ok(found.filter(|found| is_read_only(name, found, self.home.maildir())))
     }
 
     /// Finds a second store with mail in the home, which makes it ambiguous which one was in use.
     fn other_with_mail(&self, at: &Location) -> Result<Option<PathBuf>> {
-        for other in LEGACY_ROOTS {
+        for other in dovecot::HOME_STORES {
             let Some(other) = self.store_at(other)?.filter(|other| other.root != at.root) else { continue };
-            if has_messages(&dovecot::read(&*self.fs, &other)?) {
+            if dovecot::read(&*self.fs, &other)?.has_messages() {
                 return Ok(Some(other.root));
             }
         }
@@ -225,10 +216,6 @@ impl AdoptedStore {
         let removed = self.fs.unlink(&path);
         copied.and(removed)
     }
-}
-
-fn has_messages(store: &LegacyStore) -> bool {
-    store.mailboxes.iter().any(|mailbox| !mailbox.messages.is_empty())
 }
 
 impl MailboxDirectories for AdoptedStore {
@@ -446,7 +433,7 @@ impl LegacySource for AdoptedStore {
         let other = match self.other_with_mail(at)? {
             None if self.has_unadopted_mail(at)? => {
                 // The directory only resembles a store.
-                if !has_messages(&store) {
+                if !store.has_messages() {
                     return Ok(None);
                 }
                 Some(self.home.maildir().to_owned())

@@ -84,18 +84,23 @@ pub fn of_account(fs: &Arc<dyn Fs>, home: &Home, new: StoreKind, epoch: Epoch) -
     Ok(store_type.open(fs, home, epoch, None))
 }
 
-/// Detects the format of a home. A Maildir takes precedence over any other store, because earlier releases
-/// created one next to every adopted store.
+/// Detects the format of a home. A Maildir that Roost has used takes precedence over any other store, because earlier
+/// releases used one next to every adopted store.
 fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(StoreKind, Origin)>> {
-    if home.has_maildir() {
-        return Ok(Some((StoreKind::Maildir, Origin::Ours)));
+    let maildir = home.has_maildir().then_some((StoreKind::Maildir, Origin::Ours));
+    if maildir.is_some() && fs.exists(&home.maildir().join(maildir::layout::ID_FILE))? {
+        return Ok(maildir);
     }
 
-    // These directories decide the format, even if the legacy store has changed since adoption.
+    // These directories decide the format, even if the legacy store has changed or a Maildir has appeared since adoption.
     for (files, kind) in [(DboxKind::OfMany, StoreKind::Mdbox), (DboxKind::OfOne, StoreKind::Sdbox)] {
         if fs.exists(&home.home().join(files.directory(Origin::Adopted)))? {
             return Ok(Some((kind, Origin::Adopted)));
         }
+    }
+
+    if maildir.is_some() {
+        return Ok(maildir);
     }
 
     let former = || {

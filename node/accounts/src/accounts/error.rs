@@ -46,9 +46,12 @@ pub enum AccountError {
     )]
     ManyHomesMissing,
     #[error(
-        "another server has this user's mail, and mail.adopt is \"manual\": run `roost adopt` to take it over"
+        "another server has this user's mail, and mail.adopt is \"manual\" or the user was handed back: run `roost adopt` \
+         to take it over"
     )]
     NotAdopted,
+    #[error("the account is on its way to or from another server: try again later")]
+    InTransit,
     #[error("the account was closed")]
     Closed,
     #[error("not open")]
@@ -71,6 +74,10 @@ pub enum AccountError {
     StoredElsewhere { recorded: PathBuf, wanted: PathBuf },
     #[error("{home} is the home of another account: see `roost account list`")]
     HomeTaken { home: PathBuf },
+    #[error("the account is in {from}, and {to} exists already: move that one away")]
+    HomeExists { from: PathBuf, to: PathBuf },
+    #[error("the account is not in {home}: restore it first")]
+    HomeMissing { home: PathBuf },
     /// A deletion or rename that has to come first has failed.
     #[error("{0}")]
     Unsettled(String),

@@ -157,7 +157,7 @@ pub struct Account {
     location: AccountLocation,
     /// For the home and the store ([`homes::owners`]).
     pub fs: Arc<dyn Fs>,
-    /// True if the last lookup named no home.
+    /// True if the last lookup gave the home of `mail.account_dir`.
     pub has_default_home: AtomicBool,
     /// True once `roost adopt` has been run for this account.
     pub may_adopt: AtomicBool,

@@ -113,7 +113,8 @@ fn advice(user: &str) -> String {
     format!(
         "Bring the account's .roost directory back from the newest backup or snapshot that has them, and it opens by \
          itself; or go on without them: `roost account accept-loss {user} --dry-run` says what that means. If the home is \
-         gone, `roost verify --repair {user}` refills it from a peer site, and `roost account delete {user} --yes` frees the name"
+         gone, `roost restore {user}` brings it back from a backup, `roost verify --repair {user}` refills it from a peer \
+         site, and `roost account delete {user} --yes` frees the name"
     )
 }
 

@@ -2,6 +2,7 @@
 
 pub mod format;
 pub mod trusted;
+pub mod typed;
 
 use std::time::{Duration, Instant, SystemTime};
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use account::Change;
+use account::access::rights_of;
 use account::api::acl::Grant;
 use account::handle::AccountHandle;
 use account::owner::ops::acl::RightsUpdate;
@@ -12,6 +13,7 @@ use model::{MailboxId, MailboxName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::namespaces::SharedMailbox;
 use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 
@@ -46,6 +48,10 @@ impl AccountOperation for GetAcl {
     const OPERANDS: &[&str] = &["user", "mailbox"];
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        if let Some(shared) = administered(context, user, &self.mailbox).await? {
+            return context.at_owner(&shared.owner, &Self { mailbox: shared.name }).await;
+        }
+
         let place = AclMailbox::find(context, user, &self.mailbox).await?;
         let owner = (AclSubject::Owner, EntryRights { granted: Rights::ALL, denied: Rights::NONE });
         Ok(std::iter::once(owner)
@@ -73,6 +79,9 @@ impl AccountOperation for SetRights {
     const OPERANDS: &[&str] = &["user", "mailbox", "id", "rights"];
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        if let Some(shared) = administered(context, user, &self.0.mailbox).await? {
+            return context.at_owner(&shared.owner, &Self(self.0.of(shared.name))).await;
+        }
         self.0.apply(context, user, RightsUpdate::Replace).await
     }
 }
@@ -87,6 +96,9 @@ impl AccountOperation for AddRights {
     const OPERANDS: &[&str] = &["user", "mailbox", "id", "rights"];
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        if let Some(shared) = administered(context, user, &self.0.mailbox).await? {
+            return context.at_owner(&shared.owner, &Self(self.0.of(shared.name))).await;
+        }
         self.0.apply(context, user, RightsUpdate::Add).await
     }
 }
@@ -101,11 +113,31 @@ impl AccountOperation for RemoveRights {
     const OPERANDS: &[&str] = &["user", "mailbox", "id", "rights"];
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        if let Some(shared) = administered(context, user, &self.0.mailbox).await? {
+            return context.at_owner(&shared.owner, &Self(self.0.of(shared.name))).await;
+        }
         self.0.apply(context, user, RightsUpdate::Remove).await
     }
 }
 
+/// The mailbox that a name leads to, if it is another account's.
+async fn administered(
+    context: &AdminContext,
+    user: &TargetUser,
+    name: &MailboxName,
+) -> Result<Option<SharedMailbox>, AdminError> {
+    let shared = context.shared_mailbox(&context.open(&user.record).await?, name).await?;
+    if let Some(shared) = &shared {
+        shared.require_admin(context).await?;
+    }
+    Ok(shared)
+}
+
 impl AclChange {
+    fn of(&self, mailbox: MailboxName) -> Self {
+        Self { mailbox, id: self.id.clone(), rights: self.rights.clone() }
+    }
+
     async fn apply(
         &self,
         context: &AdminContext,
@@ -142,6 +174,12 @@ impl AccountOperation for DeleteAclEntry {
     const OPERANDS: &[&str] = &["user", "mailbox", "id"];
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        if let Some(shared) = administered(context, user, &self.mailbox).await? {
+            return context
+                .at_owner(&shared.owner, &Self { mailbox: shared.name, id: self.id.clone() })
+                .await;
+        }
+
         let place = AclMailbox::find(context, user, &self.mailbox).await?;
         let nothing = EntryRights { granted: Rights::NONE, denied: Rights::NONE };
         place.change(place.identifier(&self.id)?, RightsUpdate::Replace, nothing).await
@@ -151,7 +189,7 @@ impl AccountOperation for DeleteAclEntry {
 #[derive(Serialize)]
 pub struct EffectiveRights {
     pub mailbox: MailboxName,
-    /// The owner by default.
+    /// The command's user by default.
     pub who: Option<String>,
     /// Groups to assume, in addition to those in the user database.
     #[serde(rename = "group")]
@@ -166,6 +204,12 @@ impl AccountOperation for EffectiveRights {
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let place = AclMailbox::find(context, user, &self.mailbox).await?;
+        if let Some(shared) = context.shared_mailbox(&place.one, &self.mailbox).await? {
+            let who = self.who.clone().or_else(|| Some(place.owner().to_owned()));
+            return context
+                .at_owner(&shared.owner, &Self { mailbox: shared.name, who, groups: self.groups.clone() })
+                .await;
+        }
         let mailbox = place.mailbox()?;
 
         let subject = match self.who.as_deref() {
@@ -182,8 +226,9 @@ impl AccountOperation for EffectiveRights {
                 let who = place.one.services.acl_identity(user).await;
                 let mut who = who.map_err(AdminError::try_again)?;
                 who.groups.extend(self.groups.iter().cloned());
-                let snapshot = place.one.snapshot()?;
-                snapshot.access.get(mailbox).map_or(Rights::NONE, |list| list.rights_of(&who))
+                let common =
+                    place.one.services.sharing.namespace_of(place.owner()).map(|namespace| namespace.rights);
+                rights_of(&who, &*place.one.snapshot()?, mailbox, common)
             }
             // Only `Owner` can occur here, because the identifier was parsed from a user name.
             AclSubject::Owner | AclSubject::Anyone | AclSubject::Authenticated | AclSubject::Group(_) => {

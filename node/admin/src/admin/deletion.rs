@@ -1,11 +1,11 @@
-//! Deletes an account at all sites, or merges it into another.
+//! Ends an account at all sites: deletes it, merges it into another, or hands its user back to another server.
 
 use std::time::Duration;
 
 use account::handle::AccountHandle;
 use async_trait::async_trait;
 use auth::UserRecord;
-use catalog::DeletionCause;
+use catalog::{DeletionCause, Entry};
 use model::VersionVector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::accounts::error::AccountError;
 use crate::accounts::removal::{DeletionOrder, Removed};
 use crate::services::lifecycle::AccountAdminError;
+use crate::services::lifecycle::transit::InTransit;
 use crate::time;
 
 /// How long a deletion waits for the peer sites' mail and holds.
@@ -52,15 +53,7 @@ impl AccountOperation for DeleteAccount {
 
         let before = services.directory.catalog.read().entry(&record.account);
         let was_deleted = !before.record.deletions.is_empty();
-        check_changeable(context, user)?;
-
-        let name = user.name.as_str();
-        if let Some(heir) = services.heir_of(name, &before).await {
-            let why = format!(
-                "{heir} now uses the account of {name}: run `roost account rename {name} {heir}`, or delete {heir}"
-            );
-            return Err(AdminError::new(ErrorKind::Data, why));
-        }
+        check_name(context, user, &before).await?;
 
         if before.is_deletion_pending() {
             match services.settle(&record.account).await {
@@ -77,7 +70,7 @@ impl AccountOperation for DeleteAccount {
         if !is_repeat {
             prepare(context, record).await.map_err(failed)?;
         }
-        let order = DeletionOrder { of: before.record.generation(), cause: DeletionCause::Command };
+        let order = DeletionOrder::new(before.record.generation(), DeletionCause::Command);
         let removed = services.remove_account(record.clone(), Some(order)).await.map_err(failed)?;
         let deleted = announce(context, record).await;
 
@@ -91,6 +84,82 @@ impl AccountOperation for DeleteAccount {
         }
         Ok(deleted)
     }
+}
+
+/// Fails as [`DeleteAccount`] would, but changes nothing.
+#[derive(Serialize)]
+pub struct CheckDeletion;
+
+#[async_trait]
+impl AccountOperation for CheckDeletion {
+    type Reply = AccountDeleted;
+    const COMMAND: &str = "account delete --dry-run";
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let services = &context.running.services;
+        let record = &user.record;
+        let entry = services.directory.catalog.read().entry(&record.account);
+        check_name(context, user, &entry).await?;
+
+        if entry.record.exists() {
+            let account = context.open(record).await?.account;
+            if let Some(why) = account.deletion_obstacle().await? {
+                return Err(failure(record, AccountError::Protected(why)));
+            }
+        }
+        Ok(AccountDeleted {
+            user: record.user.to_string(),
+            deleted: false,
+            pending_sites: Vec::new(),
+            reasons: Vec::new(),
+        })
+    }
+}
+
+/// An account that serves no client, because it is exported to be handed back.
+pub struct HandBack<'a> {
+    context: &'a AdminContext,
+    user: &'a UserRecord,
+    order: DeletionOrder,
+    _transit: InTransit<'a>,
+}
+
+impl<'a> HandBack<'a> {
+    /// The export must be made after this call. This node must own the account.
+    pub async fn begin(context: &'a AdminContext, user: &'a TargetUser) -> Result<Self, AdminError> {
+        let record = &user.record;
+        let failed = |error| failure(record, error);
+        check_changeable(context, user)?;
+        context.open_existing(record).await?;
+        prepare(context, record).await.map_err(failed)?;
+
+        let transit = context.running.services.begin_transit(record).await.map_err(failed)?;
+        let account = context.open(record).await?.account;
+        // Other programs may have delivered to a Maildir.
+        account.rescan().await?;
+        let order = DeletionOrder::hand_back(account.generation(), &account.sync_status().await?.version);
+        Ok(Self { context, user: record, order, _transit: transit })
+    }
+
+    /// Sets the account aside at all sites.
+    pub async fn finish(self) -> Result<AccountDeleted, AdminError> {
+        let services = &self.context.running.services;
+        let removed = services.remove_account(self.user.clone(), Some(self.order)).await;
+        removed.map_err(|error| failure(self.user, error))?;
+        Ok(announce(self.context, self.user).await)
+    }
+}
+
+/// Refuses a standby, an alias, and a name whose account another user has taken over.
+async fn check_name(context: &AdminContext, user: &TargetUser, entry: &Entry) -> Result<(), AdminError> {
+    check_changeable(context, user)?;
+
+    let name = user.name.as_str();
+    let Some(heir) = context.running.services.heir_of(name, entry).await else { return Ok(()) };
+    let why = format!(
+        "{heir} now uses the account of {name}: run `roost account rename {name} {heir}`, or delete {heir}"
+    );
+    Err(AdminError::new(ErrorKind::Data, why))
 }
 
 /// Gets what the reachable peer sites have, and refuses a protected account before its sessions are ended.
@@ -167,9 +236,14 @@ impl AccountOperation for MergeAccount {
         let account = context.open(from).await?.account;
         let until = time::now() + AGREEMENT_WAIT;
         context.running.replicator.agree(&account.replica(), &VersionVector::default(), until).await;
+        // A refusal must come before the sessions are ended.
+        if let Some(why) = account.deletion_obstacle().await?
+            && (account.is_held().await? || !account.is_retained_in(&into.current()))
+        {
+            return Err(failure(from, AccountError::Protected(why)));
+        }
 
-        let order =
-            DeletionOrder { of: account.generation(), cause: DeletionCause::Merged { into: into.current() } };
+        let order = DeletionOrder::new(account.generation(), DeletionCause::Merged { into: into.current() });
         let removed =
             services.remove_account(from.clone(), Some(order)).await.map_err(|error| failure(from, error))?;
         tracing::info!(target: replication::AUDIT, user = from.user.as_str(), into = target.user.as_str(), "account merged");

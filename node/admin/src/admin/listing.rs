@@ -74,6 +74,12 @@ impl AdminContext {
             other => other.map(|_| false),
         };
 
+        if has_user.is_ok()
+            && let Some(record) = services.user_of_moved_home(entry).await
+        {
+            return FoundUser { record, has_user: Ok(true) };
+        }
+
         let record = services.user_of(entry).await;
         FoundUser { record: record.unwrap_or_else(|_| services.directory.recorded_user(entry)), has_user }
     }

@@ -104,7 +104,7 @@ impl SiteOperation for LookUpUsers {
         if is_pattern(&self.pattern) {
             let listed = services.auth.users().await.map_err(AdminError::try_again)?;
             let names = listed.iter().map(|listed| listed.user.to_string());
-            let matching = names.filter(|name| model::wildcard::matches(&self.pattern, name));
+            let matching = names.filter(|name| model::user_pattern::matches(&self.pattern, name));
             return Ok(FoundUsers { users: matching.map(|name| (name, BTreeMap::new())).collect() });
         }
 

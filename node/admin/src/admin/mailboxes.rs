@@ -7,14 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use account::api::admin::RetainedMailbox;
 use account::handle::AccountHandle;
-use account::{Change, MailboxView, Snapshot};
+use account::{Change, MailboxView};
 use async_trait::async_trait;
+use model::rights::Right;
 use model::{MailboxName, SpecialUse};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::namespaces::elsewhere;
 use super::query::mailbox_matches;
-use super::users::TargetUser;
+use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 
 pub fn parse_name(text: &str) -> Result<MailboxName, AdminError> {
@@ -56,14 +58,22 @@ impl AccountOperation for ListMailboxes {
     const OPERANDS: &[&str] = &["patterns"];
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
-        let snapshot = context.open(&user.record).await?.snapshot()?;
-        let names: BTreeSet<&MailboxName> = if self.subscribed {
-            snapshot.subscriptions.iter().collect()
-        } else {
-            let real = snapshot.mailboxes.iter().filter(|(_, entry)| entry.view.is_some());
-            real.map(|(name, _)| name).collect()
-        };
-        Ok(texts(names.into_iter().filter(|name| matches_patterns(&self.patterns, name))))
+        let one = context.open(&user.record).await?;
+        let snapshot = one.snapshot()?;
+        if self.subscribed {
+            return Ok(texts(
+                snapshot.subscriptions.iter().filter(|name| matches_patterns(&self.patterns, name)),
+            ));
+        }
+
+        let shared = context.shared_mailboxes(&one, &mut self.patterns.clone(), Right::Lookup).await?;
+        let own = snapshot
+            .mailboxes
+            .views()
+            .map(|(name, _)| name)
+            .filter(|name| matches_patterns(&self.patterns, name));
+        let names: BTreeSet<&MailboxName> = own.chain(shared.iter().map(|mailbox| &mailbox.typed)).collect();
+        Ok(texts(names))
     }
 }
 
@@ -121,6 +131,13 @@ impl AccountOperation for GetMailboxStatus {
         let snapshot = one.snapshot()?;
         for pattern in self.patterns.iter().filter(|pattern| !pattern.contains(['*', '%', '?'])) {
             let named = MailboxName::new(pattern).ok();
+            if let Some(name) = &named
+                && let Some(shared) = context.shared_mailbox(&one, name).await?
+            {
+                shared.require(context, &[Right::Read]).await?;
+                continue;
+            }
+
             let known = named
                 .as_ref()
                 .and_then(|name| snapshot.by_name(name))
@@ -131,6 +148,11 @@ impl AccountOperation for GetMailboxStatus {
         }
 
         let mut all = BTreeMap::new();
+        for shared in context.shared_mailboxes(&one, &mut self.patterns.clone(), Right::Read).await? {
+            let there = Self { detail: self.detail, patterns: vec![shared.name.to_string()] };
+            let status = context.at_owner(&shared.owner, &there).await?.remove(shared.name.as_str());
+            all.extend(status.map(|status| (shared.typed.to_string(), status)));
+        }
         for (name, entry) in snapshot.mailboxes.iter() {
             if let Some(view) = &entry.view
                 && matches_patterns(&self.patterns, name)
@@ -186,7 +208,18 @@ impl AccountOperation for CreateMailboxes {
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
         for name in &self.names {
-            one.account.change(Change::Create { name: name.clone(), special_use: self.special_use }).await?;
+            if let Some(shared) = context.shared_mailbox(&one, name).await? {
+                shared.require_create(context).await?;
+                let there =
+                    Self { names: vec![shared.name], special_use: self.special_use, subscribe: false };
+                context.at_owner(&shared.owner, &there).await?;
+            } else {
+                one.require_own(name)?;
+                one.account
+                    .change(Change::Create { name: name.clone(), special_use: self.special_use })
+                    .await?;
+            }
+
             if self.subscribe {
                 one.account.change(Change::Subscribe { name: name.clone(), on: true }).await?;
             }
@@ -218,17 +251,17 @@ impl AccountOperation for DeleteMailboxes {
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
-        let names = self.selected(&*one.snapshot()?);
+        let names = self.selected(context, &one).await?;
         for name in &names {
-            if self.require_empty {
-                let snapshot = one.account.rescan().await?;
-                let view = snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
-                if view.is_some_and(|view| !view.is_empty()) {
-                    return Err(AdminError::new(ErrorKind::Data, format!("{name} is not empty")));
-                }
+            if let Some(shared) = context.shared_mailbox(&one, name).await? {
+                shared.require(context, &[Right::Delete]).await?;
+                let there =
+                    Self { names: vec![shared.name], require_empty: self.require_empty, ..Self::default() };
+                context.at_owner(&shared.owner, &there).await?;
+            } else {
+                self.delete_own(&one, name).await?;
             }
 
-            one.account.change(Change::Delete { name: name.clone() }).await?;
             if self.unsubscribe {
                 one.account.change(Change::Subscribe { name: name.clone(), on: false }).await?;
             }
@@ -239,15 +272,38 @@ impl AccountOperation for DeleteMailboxes {
 
 impl DeleteMailboxes {
     /// The mailboxes to delete, children first.
-    fn selected(&self, snapshot: &Snapshot) -> Vec<MailboxName> {
+    async fn selected(
+        &self,
+        context: &AdminContext,
+        one: &OpenAccount,
+    ) -> Result<Vec<MailboxName>, AdminError> {
         if !self.recursive {
-            return self.names.clone();
+            return Ok(self.names.clone());
         }
-        let existing =
-            snapshot.mailboxes.iter().filter(|(_, entry)| entry.view.is_some()).map(|(name, _)| name);
+
+        let mut patterns = self.names.iter().map(|name| format!("{name}/*")).collect();
+        let shared = context.shared_mailboxes(one, &mut patterns, Right::Lookup).await?;
+        let snapshot = one.snapshot()?;
+        let existing = snapshot
+            .mailboxes
+            .views()
+            .map(|(name, _)| name)
+            .chain(shared.iter().map(|mailbox| &mailbox.typed));
         let below = existing.filter(|name| self.names.iter().any(|parent| name.is_below(parent)));
         let all: BTreeSet<&MailboxName> = below.chain(&self.names).collect();
-        all.into_iter().rev().cloned().collect()
+        Ok(all.into_iter().rev().cloned().collect())
+    }
+
+    async fn delete_own(&self, one: &OpenAccount, name: &MailboxName) -> Result<(), AdminError> {
+        if self.require_empty {
+            let snapshot = one.account.rescan().await?;
+            let view = snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
+            if view.is_some_and(|view| !view.is_empty()) {
+                return Err(AdminError::new(ErrorKind::Data, format!("{name} is not empty")));
+            }
+        }
+        one.account.change(Change::Delete { name: name.clone() }).await?;
+        Ok(())
     }
 }
 
@@ -323,7 +379,25 @@ impl AccountOperation for RenameMailbox {
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
-        one.account.change(Change::Rename { from: self.from.clone(), to: self.to.clone() }).await?;
+        match (context.shared_mailbox(&one, &self.from).await?, context.shared_mailbox(&one, &self.to).await?)
+        {
+            (None, None) => {
+                one.require_own(&self.to)?;
+                one.account.change(Change::Rename { from: self.from.clone(), to: self.to.clone() }).await?;
+            }
+            (Some(from), Some(to)) if from.owner.record.account == to.owner.record.account => {
+                from.require(context, &[Right::Delete]).await?;
+                to.require_create(context).await?;
+                context
+                    .at_owner(&from.owner, &Self { from: from.name, to: to.name, subscribe: false })
+                    .await?;
+            }
+            (Some(_), _) | (_, Some(_)) => {
+                let why = format!("{} and {} are in different accounts", self.from, self.to);
+                return Err(AdminError::new(ErrorKind::Data, why));
+            }
+        }
+
         if self.subscribe {
             one.account.change(Change::Subscribe { name: self.from.clone(), on: false }).await?;
             one.account.change(Change::Subscribe { name: self.to.clone(), on: true }).await?;
@@ -404,11 +478,15 @@ impl AccountOperation for UndeleteMailbox {
             .filter(is_it)
             .max_by_key(|held| held.deleted);
         let Some(RetainedMailbox { mailbox, name, .. }) = held else {
+            if let Some(other) = one.other_account(wanted)? {
+                return Err(elsewhere(wanted, &other));
+            }
             let why = format!("no deleted mailbox {wanted} is kept: see `roost mailbox list --deleted`");
             return Err(AdminError::new(ErrorKind::NotFound, why));
         };
 
         let name = self.new_name.clone().unwrap_or(name);
+        one.require_own(&name)?;
         let messages = one.account.undelete(mailbox, name.clone()).await?;
         Ok(MailboxRestored { mailbox: name.to_string(), messages })
     }
@@ -431,7 +509,13 @@ impl AccountOperation for GetMailboxPath {
     const OPERANDS: &[&str] = &["name"];
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
-        let account = context.open(&user.record).await?.account;
+        let one = context.open(&user.record).await?;
+        if let Some(shared) = context.shared_mailbox(&one, &self.name).await? {
+            shared.require(context, &[Right::Lookup]).await?;
+            return context.at_owner(&shared.owner, &Self { name: shared.name }).await;
+        }
+
+        let account = one.account;
         let name = self.name.clone();
         let found =
             context.running.services.threads.run_command(move || account.directory_of(&name)).await??;

@@ -6,12 +6,14 @@ use std::time::Duration;
 use account::api::{Append, AppendedUids, Expunge, NewMessage};
 use account::handle::AccountHandle;
 use async_trait::async_trait;
+use model::rights::Right;
 use model::{MailboxName, VersionVector};
 use replication::agreement::Agreement;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use store::spool::{Incoming, Spooled};
 
+use super::namespaces::elsewhere;
 use super::query::ParsedQuery;
 use super::search::{CHANGE_BATCH, search_account};
 use super::users::{OpenAccount, TargetUser};
@@ -85,6 +87,9 @@ impl AccountOperation for MoveMessages {
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let query = ParsedQuery::parse(&self.query, time::unix_s())?;
         let one = context.open(&user.record).await?;
+        if let Some(other) = one.other_account(self.to.as_str())? {
+            return Err(elsewhere(self.to.as_str(), &other));
+        }
         if one.snapshot()?.by_name(&self.to).is_none_or(|entry| entry.view.is_none()) {
             return Err(AdminError::no_mailbox(self.to.as_str()));
         }
@@ -182,6 +187,12 @@ impl AccountOperation for SaveMessage {
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
+        if let Some(shared) = context.shared_mailbox(&one, &self.mailbox).await? {
+            shared.require(context, &[Right::Insert]).await?;
+            let saved = context.at_owner(&shared.owner, &Self { mailbox: shared.name }).await?;
+            return Ok(MessageSaved { mailbox: self.mailbox.to_string(), ..saved });
+        }
+
         let body = Arc::new(receive(context, Vec::new(), ErrorKind::CannotCreate).await?);
         let body = decode(context, body).await?;
 

@@ -1,4 +1,4 @@
-//! The TIME of `--since` and `--at`: RFC 3339, a date in UTC, or an age such as `2h`.
+//! The TIME of `--since` and `--at`, in the grammar of [`crate::time::typed`].
 //!
 //! Invariants:
 //! - An age becomes a fixed time when it is parsed, and is sent on as that time. So it is the same for all accounts
@@ -13,10 +13,13 @@ use chrono::{DateTime, Datelike as _, SecondsFormat, Utc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::time::{self, format};
+use crate::time;
+use crate::time::typed::{self, Form, Precision, TypedTime};
 
 /// RFC 3339 has four digits for the year.
 const YEAR_MAX: i32 = 9999;
+/// A smaller number may be a date without its hyphens.
+const UNIX_MS_MIN: i64 = 100_000_000_000;
 
 /// A time in RFC 3339, a date in UTC, or an age such as `2h`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -24,18 +27,11 @@ const YEAR_MAX: i32 = 9999;
 #[schemars(with = "String")]
 pub struct Moment {
     start: DateTime<Utc>,
-    unit: Unit,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Unit {
-    Day,
-    Second,
-    Millisecond,
+    precision: Precision,
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("expected a time such as 2026-12-01T09:30:00Z, a date such as 2026-12-01, or an age such as 2h")]
+#[error("expected {}", typed::EXAMPLES)]
 pub struct InvalidMoment;
 
 impl Moment {
@@ -46,12 +42,7 @@ impl Moment {
 
     /// The last UNIX millisecond, for `--at`.
     pub(crate) fn end_ms(self) -> u64 {
-        let length_ms = match self.unit {
-            Unit::Day => 86_400_000,
-            Unit::Second => 1000,
-            Unit::Millisecond => 1,
-        };
-        self.start_ms() + length_ms - 1
+        self.start_ms() + self.precision.length_ms() - 1
     }
 
     /// Makes this the value of `option` in a command's arguments, before they are forwarded.
@@ -69,16 +60,13 @@ impl Moment {
     }
 
     fn parse(typed: &str, now_ms: i64) -> Option<Self> {
-        let (start_ms, unit) = if let Ok(time) = DateTime::parse_from_rfc3339(typed) {
-            (time.timestamp_millis(), if typed.contains('.') { Unit::Millisecond } else { Unit::Second })
-        } else if format::parse_date(typed).is_some() {
-            (format::parse(typed, 0)?.checked_mul(1000)?, Unit::Day)
-        } else {
-            (now_ms.saturating_sub(format::parse_age_s(typed)?.saturating_mul(1000)), Unit::Millisecond)
-        };
+        let TypedTime { start_ms, precision, form } = TypedTime::parse(typed, now_ms)?;
+        if form == Form::Unix && start_ms < UNIX_MS_MIN {
+            return None;
+        }
 
         let start = DateTime::from_timestamp_millis(start_ms.max(0))?;
-        (start.year() <= YEAR_MAX).then_some(Self { start, unit })
+        (start.year() <= YEAR_MAX).then_some(Self { start, precision })
     }
 }
 
@@ -93,10 +81,11 @@ impl FromStr for Moment {
 
 impl fmt::Display for Moment {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.unit {
-            Unit::Day => write!(out, "{}", self.start.format("%F")),
-            Unit::Second => out.write_str(&self.start.to_rfc3339_opts(SecondsFormat::Secs, true)),
-            Unit::Millisecond => out.write_str(&self.start.to_rfc3339_opts(SecondsFormat::Millis, true)),
+        match self.precision {
+            Precision::Day => write!(out, "{}", self.start.format("%F")),
+            Precision::Minute => write!(out, "{}", self.start.format("%FT%RZ")),
+            Precision::Second => out.write_str(&self.start.to_rfc3339_opts(SecondsFormat::Secs, true)),
+            Precision::Millisecond => out.write_str(&self.start.to_rfc3339_opts(SecondsFormat::Millis, true)),
         }
     }
 }
@@ -128,6 +117,10 @@ mod tests {
             ("2026-11-24", 1_795_478_400_000, 1_795_564_799_999),
             ("2026-11-24T04:40:00+01:00", 1_795_491_600_000, 1_795_491_600_999),
             ("2026-11-24T03:40:00.5Z", 1_795_491_600_500, 1_795_491_600_500),
+            ("2026-11-24 03:40", 1_795_491_600_000, 1_795_491_659_999),
+            ("2026-11-24T03:40:00", 1_795_491_600_000, 1_795_491_600_999),
+            ("1795491600", 1_795_491_600_000, 1_795_491_600_999),
+            ("yesterday", 1_795_392_000_000, 1_795_478_399_999),
             ("2h", 1_795_484_400_250, 1_795_484_400_250),
             ("99999w", 0, 0),
         ] {
@@ -139,7 +132,7 @@ mod tests {
 
     #[test]
     fn ambiguous_and_impossible_times_are_refused() {
-        for typed in ["", "2", "-2h", "20261124", "2026-02-30", "2026-11-24T03:40:00", "yesterday"] {
+        for typed in ["", "2", "-2h", "20261124", "2026-02-30"] {
             assert_eq!(Moment::parse(typed, NOW_MS), None, "{typed}");
         }
     }

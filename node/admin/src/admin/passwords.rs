@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
-use crate::time::{self, format};
+use crate::time;
 
 const PASSWORDS_MAX: usize = 100;
 const LABEL_BYTES_MAX: usize = 128;
@@ -206,9 +206,10 @@ pub fn parse_label(text: &str) -> Result<String, String> {
 }
 
 fn expiry(typed: &str, now: i64) -> Result<i64, AdminError> {
-    // The parser counts a duration backwards from its second argument.
-    let time = format::parse(typed, 0)
-        .map(|time| if format::parse(typed, 1) == Some(time) { time } else { now.saturating_sub(time) });
+    let time = match model::period::parse(typed) {
+        Some(period) => Some(now.saturating_add_unsigned(period.as_secs())),
+        None => time::typed::unix_s(typed, now),
+    };
     time.filter(|time| *time > now)
         .ok_or_else(|| AdminError::usage("--expires takes a duration such as 90d, or a future date"))
 }

@@ -16,6 +16,7 @@ use session::imap::criteria::Criteria;
 
 use super::AdminError;
 use crate::time::format;
+use crate::time::typed::{self, Form, TypedTime};
 
 /// Maximum nesting of parentheses, NOT and OR.
 const DEPTH_MAX: usize = 100;
@@ -48,6 +49,25 @@ impl ParsedQuery {
         let mut parser = Parser::new(words, crate::time::unix_s());
         parser.all_keys()?;
         Ok(parser.has_age)
+    }
+
+    /// The patterns of its MAILBOX keys, except those below a NOT.
+    pub fn mailboxes(&self) -> Vec<&str> {
+        match self {
+            Self::And(all) => all.iter().flat_map(Self::mailboxes).collect(),
+            Self::Or(one, other) => [one.mailboxes(), other.mailboxes()].concat(),
+            Self::Mailbox(pattern) => vec![pattern],
+            Self::Not(_) | Self::MailboxGuid(_) | Self::Key(_) | Self::Query(_) => Vec::new(),
+        }
+    }
+
+    /// The pattern of a MAILBOX key that every matching message has to meet.
+    pub fn required_mailbox(&self) -> Option<&str> {
+        match self {
+            Self::And(all) => all.iter().find_map(Self::required_mailbox),
+            Self::Mailbox(pattern) => Some(pattern),
+            Self::Or(..) | Self::Not(_) | Self::MailboxGuid(_) | Self::Key(_) | Self::Query(_) => None,
+        }
     }
 
     /// Compiles the query for one mailbox. A mailbox condition that does not match becomes `Query::None`.
@@ -207,10 +227,8 @@ impl Parser {
             }
             "SENTBEFORE" | "SENTON" | "SENTSINCE" => {
                 let typed = self.argument(name)?;
-                let day = format::parse_date(&typed).or_else(|| {
-                    self.has_age = true;
-                    format::parse_date(format::text(format::parse(&typed, self.now_unix_s)?).get(..10)?)
-                });
+                let time = self.time(name, &typed)?;
+                let day = format::text(time).get(..10).and_then(typed::date);
                 let day = day.ok_or_else(|| invalid_date(name, &typed))?;
                 line.extend_from_slice(format!(" {day}").as_bytes());
             }
@@ -234,10 +252,14 @@ impl Parser {
 
     fn time_argument(&mut self, key: &str) -> Result<i64, AdminError> {
         let typed = self.argument(key)?;
-        let time = format::parse(&typed, self.now_unix_s).ok_or_else(|| invalid_date(key, &typed))?;
-        // Unlike a date, an age means another time a second later.
-        self.has_age |= format::parse(&typed, self.now_unix_s + 1) != Some(time);
-        Ok(time)
+        self.time(key, &typed)
+    }
+
+    fn time(&mut self, key: &str, typed: &str) -> Result<i64, AdminError> {
+        let time = TypedTime::parse(typed, self.now_unix_s.saturating_mul(1000));
+        let time = time.ok_or_else(|| invalid_date(key, typed))?;
+        self.has_age |= time.form == Form::Relative;
+        Ok(time.start_s())
     }
 }
 
@@ -375,7 +397,7 @@ mod tests {
             &["seen", ")"],
             &["()"],
             &["from \"x"],
-            &["before", "yesterday"],
+            &["before", "soon"],
             &["uid", "x"],
             &["header", "subject"],
             &[deep.as_str()],

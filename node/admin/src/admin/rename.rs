@@ -21,6 +21,9 @@ use crate::time;
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct RenameAccount {
     pub new_name: String,
+    /// Only check that the account can be renamed
+    #[serde(default)]
+    pub dry_run: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -56,6 +59,15 @@ impl AccountOperation for RenameAccount {
 
         let rename = Rename { services, old: &user.record, from: &from, to: &to };
         running.replicator.check_rename(&rename.entry()).map_err(AdminError::try_again)?;
+        if self.dry_run {
+            rename.check(&rename.entry()).await?;
+            return Ok(AccountRenamed {
+                user: from.to_string(),
+                new_name: to.to_string(),
+                pending_sites: Vec::new(),
+            });
+        }
+
         rename.enter_into_catalog().await?;
         rename.record().await?;
         services.sessions.kick(from.as_str(), RENAMED);
@@ -103,10 +115,8 @@ impl Rename<'_> {
         Ok(())
     }
 
-    async fn record(&self) -> Result<(), AdminError> {
-        let Self { services, from, to, .. } = *self;
-        let _one = services.registry.changing.lock().await;
-        let entry = self.entry();
+    async fn check(&self, entry: &Entry) -> Result<(), AdminError> {
+        let Self { services, from, .. } = *self;
         let record = &entry.record;
         services.directory.check_name(from.as_str(), &record.key).map_err(AdminError::try_again)?;
 
@@ -115,7 +125,15 @@ impl Rename<'_> {
             let why = format!("{from} was renamed, and has had no account since");
             return Err(AdminError::new(ErrorKind::NoUser, why));
         }
-        self.check_new_name(&entry).await?;
+        self.check_new_name(entry).await
+    }
+
+    async fn record(&self) -> Result<(), AdminError> {
+        let Self { services, from, to, .. } = *self;
+        let _one = services.registry.changing.lock().await;
+        let entry = self.entry();
+        let record = &entry.record;
+        self.check(&entry).await?;
 
         let successor =
             |name| record.successor_key(name).map_err(|error| AdminError::usage(error.to_string()));
@@ -180,18 +198,51 @@ impl Rename<'_> {
             ));
         }
 
-        let Some(into) = new.home.map(|home| services.directory.absolute(&home)) else { return Ok(()) };
+        self.check_new_home(entry).await
+    }
+
+    /// Without an entry of the new name, an account in a default home is taken to stay in one.
+    async fn check_new_home(&self, entry: &Entry) -> Result<(), AdminError> {
+        let Self { services, to, .. } = *self;
         let directory = Arc::clone(&services.directory);
-        let home = into.clone();
-        let id = entry.record.id();
-        let is_free = move || {
-            directory.journal_in(&home).is_ok_and(|found| found == Some(id))
-                || directory.fs_in(&home).and_then(|fs| is_vacant(&*fs, &home)).unwrap_or(false)
+        let Some(placement) = entry.stored() else { return Ok(()) };
+        let named = services.auth.unresolved(to).await.map_err(AdminError::try_again)?;
+        let is_default = named.as_ref().map_or(placement.is_default_home, |named| named.home.is_none());
+        let into = match named.and_then(|named| named.home) {
+            Some(home) => Some(directory.absolute(&home)),
+            None => directory.default_home(to).filter(|_| is_default),
         };
-        let stays = entry.stored().is_none_or(|at| into.starts_with(services.directory.absolute(&at.home)));
-        if stays || services.threads.run_command(is_free).await? {
+
+        let from = directory.absolute(&placement.home);
+        let Some(into) = into.filter(|into| !into.starts_with(&from)) else { return Ok(()) };
+        // That account has been renamed or deleted, and is about to leave.
+        if is_default
+            && directory
+                .in_home(&into)
+                .iter()
+                .any(|other| other.record.name() != to || !other.record.exists())
+        {
             return Ok(());
         }
-        refuse(format!("the home of {to}, {}, exists already", into.display()))
+
+        let id = entry.record.id();
+        let homes = [from.clone(), into.clone()];
+        let is_free = move || {
+            let [from, into] = &homes;
+            let has_account = |home| directory.journal_in(home).is_ok_and(|found| found == Some(id));
+            // A user database that names a copy has chosen it. Nobody has chosen one in a default home.
+            (has_account(into) && !(is_default && has_account(from)))
+                || directory.fs_in(into).and_then(|fs| is_vacant(&*fs, into)).unwrap_or(false)
+        };
+        if services.threads.run_command(is_free).await? {
+            return Ok(());
+        }
+
+        let why = format!(
+            "the home of {to}, {}, exists already, and the account is in {}. Move the first away: the rename moves the second",
+            into.display(),
+            from.display()
+        );
+        Err(AdminError::new(ErrorKind::CannotCreate, why))
     }
 }

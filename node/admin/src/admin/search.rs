@@ -10,6 +10,7 @@ use account::snapshot::Snapshot;
 use account::{MailboxView, MessageView};
 use model::{MailboxName, Uid};
 
+use super::namespaces::elsewhere;
 use super::query::ParsedQuery;
 use super::users::OpenAccount;
 use super::{AdminContext, AdminError, ErrorKind};
@@ -50,7 +51,7 @@ pub fn mailboxes_of(snapshot: &Snapshot) -> SearchedMailboxes {
 pub async fn expunged(context: &AdminContext, one: &OpenAccount) -> Result<SearchedMailboxes, AdminError> {
     let ExpungedMail(mailboxes) = one.account.list_expunged().await?;
     if mailboxes.is_empty()
-        && context.running.config.mail.hold_expunged.is_zero()
+        && context.running.config.mail.hold_expunged.length.is_zero()
         && one.account.retention().is_zero()
     {
         return Err(AdminError::new(
@@ -62,13 +63,20 @@ pub async fn expunged(context: &AdminContext, one: &OpenAccount) -> Result<Searc
 }
 
 /// Searches the mailboxes, blocking the thread. If the query needs a message's content, a missing file is a
-/// non-match and any other read failure is an error.
+/// non-match and any other read failure is an error. So is a mailbox of another account, which would never match.
 pub fn search(
-    account: &Arc<crate::accounts::Account>,
+    one: &OpenAccount,
     mailboxes: &SearchedMailboxes,
     reader: &Reader,
     typed: &ParsedQuery,
 ) -> Result<Vec<MailboxMatches>, AdminError> {
+    for pattern in typed.mailboxes() {
+        if let Some(other) = one.other_account(pattern)? {
+            return Err(elsewhere(pattern, &other));
+        }
+    }
+
+    let account = &one.account;
     let mut all = Vec::new();
     for (name, view) in mailboxes {
         let query = typed.for_mailbox(name, view, time::unix_s())?;
@@ -123,10 +131,10 @@ pub async fn search_in(
     mailboxes: SearchedMailboxes,
     typed: &ParsedQuery,
 ) -> Result<Vec<MailboxMatches>, AdminError> {
-    let account = Arc::clone(&one.account);
+    let searched = one.clone();
     let reader = one.reader()?;
     let typed = typed.clone();
-    one.services.threads.run_command(move || search(&account, &mailboxes, &reader, &typed)).await?
+    one.services.threads.run_command(move || search(&searched, &mailboxes, &reader, &typed)).await?
 }
 
 /// Like [`search_in`], but also returns the missing and damaged messages whose content would have decided.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use model::wildcard;
+use model::user_pattern;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,8 @@ impl ListSessions {
     fn on_this_node(&self, running: &NodeContext) -> Vec<SessionEntry> {
         let mut sessions = running.services.sessions.list();
         if let Some(pattern) = &self.pattern {
-            sessions.retain(|who| who.user.as_deref().is_some_and(|user| wildcard::matches(pattern, user)));
+            sessions
+                .retain(|who| who.user.as_deref().is_some_and(|user| user_pattern::matches(pattern, user)));
         }
 
         let entry = |who: LiveSessionInfo| SessionEntry {
@@ -151,7 +152,7 @@ impl KickUser {
         let mut users = BTreeSet::new();
         if is_pattern(&self.user) {
             let connected = sessions.iter().filter_map(|who| who.user.clone());
-            users.extend(connected.filter(|user| wildcard::matches(&self.user, user)));
+            users.extend(connected.filter(|user| user_pattern::matches(&self.user, user)));
         } else {
             // A user who was removed from the database can still have sessions.
             let known = context.find_user(&self.user).await.ok().map(|record| record.user);

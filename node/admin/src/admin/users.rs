@@ -20,6 +20,7 @@ pub enum UserLookup {
     EvenIfDeleted,
 }
 
+#[derive(Clone)]
 pub struct TargetUser {
     /// The name that the caller gave, which can be an alias.
     pub name: String,

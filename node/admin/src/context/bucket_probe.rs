@@ -1,18 +1,16 @@
-//! Tests whether the object storage accepts writes. Requests cost money, so a test is made only for a verdict, and a
-//! success is trusted for a while.
+//! Tests whether the object storage accepts writes, and whether this site has the claim to it. Requests cost money, so
+//! a test is made only for a verdict, and a success is trusted for a while.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use objects::SiteBucket;
+use objects::{Claim, SiteBucket};
 use parking_lot::Mutex;
 
 use crate::time;
 
 /// A success counts for this long, unless another request fails.
 const VALID_FOR: Duration = Duration::from_secs(30);
-/// Takes the place of an account in the object's key.
-const PREFIX: &str = "health";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum BucketState {
@@ -20,6 +18,10 @@ pub(super) enum BucketState {
     #[default]
     Unknown,
     WrittenAt(Instant),
+    /// It accepts writes, but another copy of the site has the claim.
+    Foreign {
+        renewed_unix_s: i64,
+    },
     Failed(String),
 }
 
@@ -64,15 +66,13 @@ impl BucketProbe {
     }
 }
 
-fn test_write(site: &Arc<SiteBucket>, node: u8) -> BucketState {
-    let bucket = site.of_account(PREFIX);
-    let name = format!("node-{node}");
-    if let Err(error) = bucket.put(&name, b"A test write.\n".to_vec()).and_then(|upload| upload()) {
+fn test_write(site: &SiteBucket, node: u8) -> BucketState {
+    if let Err(error) = site.test_write(node) {
         return BucketState::Failed(error.to_string());
     }
-
-    if let Err(error) = bucket.delete(&[name]) {
-        tracing::debug!(%error, "cannot delete the test object; the next test replaces it");
+    match site.claim() {
+        Ok(Claim::Foreign { renewed_unix_s }) => BucketState::Foreign { renewed_unix_s },
+        // The renewal of the claim logs its failures.
+        Ok(Claim::Own) | Err(_) => BucketState::WrittenAt(time::now()),
     }
-    BucketState::WrittenAt(time::now())
 }

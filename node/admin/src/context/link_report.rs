@@ -7,11 +7,13 @@ use replication::status::SiteStatus;
 use super::NodeContext;
 use super::report::{LAG_S_MAX, LinkReport};
 use super::verdict::{HealthFinding, HealthLevel, SET_CLOCKS, SKEW_S_MAX};
+use crate::services::lifecycle::leftovers::MisplacedHomes;
 
 const FIX_LISTING: &str =
     "Check iterate_query, or iterate_filter, iterate_attrs and the directory's size limit.";
 const RETRIED: &str = "Remove the cause. It is tried again every few seconds.";
 const FREE_TRANSFER: &str = "See the log of the target account's node. Upgrade it if it runs release 0.2.0.";
+const RELOCATE: &str = "Run `roost account relocate -A`. Until then, remove no directory of a former name.";
 const CLEAR_ASIDE: &str = "Recover the mail that you need, then remove the directory.";
 const AWAIT_REFILL: &str =
     "Keep clients at the other site. `roost replication status` there shows the progress.";
@@ -49,6 +51,14 @@ impl NodeContext {
             let reason =
                 format!("a deleted account could not be read, and is kept in {}", directory.display());
             findings.push(HealthFinding::new(HealthLevel::Degraded, reason, CLEAR_ASIDE));
+        }
+        if let Some(MisplacedHomes { count, first_user, first_home }) = leftovers.misplaced {
+            let others = if count > 1 { format!(", as do {} more", count - 1) } else { String::new() };
+            let reason = format!(
+                "the home of {first_user} lies under a former name, in {}{others}",
+                first_home.display()
+            );
+            findings.push(HealthFinding::new(HealthLevel::Degraded, reason, RELOCATE));
         }
 
         let mut reports = Vec::new();

@@ -249,6 +249,13 @@ impl NodeContext {
             self.backup_findings(PROBE_WAIT),
         );
         findings.extend(backups);
+        for reason in self.config.ambiguous_periods() {
+            findings.push(HealthFinding::new(
+                HealthLevel::Degraded,
+                reason,
+                "Correct it on each node, and restart the node.",
+            ));
+        }
 
         let mut failure = self.can_commit().err().map(|why| why.to_string()).or(user_database);
         if let BucketState::Failed(why) = &bucket {
@@ -262,6 +269,15 @@ impl NodeContext {
                     "Check [mail.objects] and its server.",
                 ));
             }
+        }
+        if let BucketState::Foreign { renewed_unix_s } = bucket {
+            let renewed = time::format::text(renewed_unix_s);
+            findings.push(HealthFinding::new(
+                HealthLevel::Degraded,
+                format!("another copy of this site has claimed its objects, last at {renewed} UTC, so none is deleted here"),
+                "If that copy is gone, as after a restore or a reset, run `roost objects claim --yes`. A test copy needs a \
+                 bucket of its own.",
+            ));
         }
         let can_store = failure.is_none() && is_volume_probed && bucket != BucketState::Unknown;
 

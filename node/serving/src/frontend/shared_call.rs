@@ -25,6 +25,42 @@ pub(crate) struct SharedCall {
     stream: Stream,
 }
 
+/// The tagged response to a command.
+pub(crate) struct CallReply {
+    pub(crate) status: CallStatus,
+    /// For the log.
+    pub(crate) text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallStatus {
+    Done,
+    NoMailbox,
+    NotPermitted,
+    OverQuota,
+    Limit,
+    Impossible,
+    /// Another attempt may succeed.
+    Unavailable,
+}
+
+impl CallReply {
+    /// `line` has no tag.
+    fn parse(line: &str) -> Self {
+        let mut words = line.split(' ');
+        let status = match (words.next(), words.next()) {
+            (Some("OK"), _) => CallStatus::Done,
+            (Some("NO"), Some("[TRYCREATE]" | "[NONEXISTENT]")) => CallStatus::NoMailbox,
+            (Some("NO"), Some("[NOPERM]")) => CallStatus::NotPermitted,
+            (Some("NO"), Some("[OVERQUOTA]")) => CallStatus::OverQuota,
+            (Some("NO"), Some("[LIMIT]")) => CallStatus::Limit,
+            (Some("NO"), Some("[CANNOT]")) | (Some("BAD"), _) => CallStatus::Impossible,
+            _ => CallStatus::Unavailable,
+        };
+        Self { status, text: line.to_owned() }
+    }
+}
+
 impl SharedCall {
     pub(crate) async fn command(&mut self, body: Body) -> Result<(), SharedSessionError> {
         let tag = Tag::new(TAG.as_bytes()).ok_or_else(|| SharedSessionError::NotStarted("no tag".into()))?;
@@ -40,8 +76,8 @@ impl SharedCall {
             .map_err(broken)
     }
 
-    /// Ends the session, which was sent this many commands. Returns the last one's tagged response, without its tag.
-    pub(crate) async fn finish(mut self, commands: usize) -> Result<String, SharedSessionError> {
+    /// Ends the session, which was sent this many commands. Returns the last one's reply.
+    pub(crate) async fn finish(mut self, commands: usize) -> Result<CallReply, SharedSessionError> {
         let mut output = String::new();
         let conversation = async {
             self.stream.shutdown().await?;
@@ -52,7 +88,7 @@ impl SharedCall {
         let mut replies = output.lines().filter_map(|line| line.strip_prefix(TAG)?.strip_prefix(' '));
         replies
             .nth(commands.saturating_sub(1))
-            .map(str::to_owned)
+            .map(CallReply::parse)
             .ok_or_else(|| broken("the session gave no answer"))
     }
 }
@@ -128,6 +164,6 @@ impl Services {
             .await?;
         call.command(if on { Body::Subscribe(seen) } else { Body::Unsubscribe(seen) }).await?;
         let reply = call.finish(1).await?;
-        if reply.starts_with("OK") { Ok(()) } else { Err(broken(reply)) }
+        if reply.status == CallStatus::Done { Ok(()) } else { Err(broken(reply.text)) }
     }
 }

@@ -12,23 +12,12 @@ use codec::imap::date::DateTime;
 use session::SharedSessionError;
 use session::imap::Modes;
 
-use super::shared_call::SharedCall;
+use super::shared_call::{CallStatus, SharedCall};
 use crate::delivery::OtherAccounts;
 use crate::services::Services;
 
 /// Bytes to read and send at a time.
 const CHUNK_BYTES: usize = 64 << 10;
-
-/// The responses after which another attempt would fail too, each with its reason for the log.
-const PERMANENT: [(&str, &str); 7] = [
-    ("NO [TRYCREATE]", "it does not exist, or is not shared with this user"),
-    ("NO [NONEXISTENT]", "it does not exist, or is not shared with this user"),
-    ("NO [NOPERM]", "the user has neither the post nor the insert right"),
-    ("NO [OVERQUOTA]", "its account is over quota"),
-    ("NO [LIMIT]", "it has reached a limit"),
-    ("NO [CANNOT]", "it cannot take the message"),
-    ("BAD", "it cannot take the message"),
-];
 
 #[async_trait]
 impl OtherAccounts for Services {
@@ -51,11 +40,15 @@ impl OtherAccounts for Services {
         self.send_body(&mut call, message).await?;
 
         let reply = call.finish(1 + usize::from(append.create)).await.map_err(unavailable)?;
-        if reply.starts_with("OK") {
-            return Ok(());
+        match reply.status {
+            CallStatus::Done => Ok(()),
+            CallStatus::NoMailbox => Err(refusal("it does not exist, or is not shared with this user")),
+            CallStatus::NotPermitted => Err(refusal("the user has neither the post nor the insert right")),
+            CallStatus::OverQuota => Err(refusal("its account is over quota")),
+            CallStatus::Limit => Err(refusal("it has reached a limit")),
+            CallStatus::Impossible => Err(refusal("it cannot take the message")),
+            CallStatus::Unavailable => Err(unavailable(&reply.text)),
         }
-        let permanent = PERMANENT.iter().find(|(start, _)| reply.starts_with(start));
-        Err(permanent.map_or_else(|| unavailable(&reply), |(_, why)| refusal(why)))
     }
 }
 

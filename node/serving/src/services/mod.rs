@@ -214,11 +214,13 @@ impl Services {
             self.registry.replicator().await_catalogs().await?;
             let account = self.unopened(record).await?;
             account.check_not_restoring().await?;
+            self.check_not_in_transit(account.id)?;
 
             let account = self.open_registered(record, account, None).await?;
             account.agree_on_mailboxes(IfArriving::Refuse).await?;
             // A restore may have begun during those waits.
             account.check_not_restoring().await?;
+            self.check_not_in_transit(account.id)?;
             Ok(account)
         })
     }
@@ -269,8 +271,17 @@ impl Services {
         }
 
         let account = self.registry.get(&record.account, user, location)?;
-        account.has_default_home.store(record.home.is_none(), Ordering::Relaxed);
+        account.has_default_home.store(self.has_default_home(record, account.home()), Ordering::Relaxed);
         Ok(account)
+    }
+
+    /// The lookup of a renamed account always gives a home.
+    fn has_default_home(&self, user: &UserRecord, home: &std::path::Path) -> bool {
+        if user.home.is_none() || user.account == user.user {
+            return user.home.is_none();
+        }
+        let record = self.directory.catalog.read().entry(&user.account).record;
+        *record.name() != record.key && self.directory.is_default_home_of(&record, home)
     }
 }
 

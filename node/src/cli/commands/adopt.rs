@@ -34,8 +34,8 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 ///
 /// A Maildir, mdbox or sdbox in an account's home is adopted at the first login, unless `mail.adopt` is "manual".
 /// This command adopts it now and reports what it contains. The old store is not changed unless `mail.purge_adopted` is
-/// set. An mbox is copied into the account, as with `roost dsync sync`. So is the mail that an account lacks, if
-/// its user has gone back to the old server and now moves again.
+/// set. An mbox is copied into the account, as with `roost dsync sync`. So is the store of a user who was handed
+/// back, if it is outside the home, and the mail that an account lacks, if its user went back without that.
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArgs {
     /// Path of a Maildir, an mdbox or sdbox directory, an mbox file, or a directory of mbox files
@@ -79,6 +79,11 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
     };
     let read = services.threads.run_command(inspect).await?;
     let InspectedStore { kind, store, quota, is_served, is_in_place } = read?;
+    let is_handed_back = services.directory.catalog.read().entry(&record.account).record.is_handed_back();
+    if is_handed_back && !is_in_place && !args.dry_run {
+        return take_back(context, args, &record).await;
+    }
+
     let _permitted = if args.dry_run || (kind.is_some() && !is_in_place) {
         None
     } else {
@@ -112,6 +117,13 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
 
     let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
     context.respond(text, value).await
+}
+
+/// Copies the store of a user who was handed back. New mail would take UIDs that the store has, so clients wait.
+async fn take_back(context: &Context, args: &AdoptArgs, record: &UserRecord) -> Result<Exit, AdminError> {
+    let _transit = context.running.services.begin_transit(record).await.map_err(AdminError::try_again)?;
+    let _permitted = permit(context, record).await?;
+    dsync::copy_store(context, &args.user, &args.path).await
 }
 
 /// Whether the old server has added mail to a store that the account reads in place.
@@ -287,8 +299,7 @@ fn inspect_store(
     });
 
     let is_served = fs.exists(&Home::recognise(fs, home).map_err(failed)?.journal()).map_err(failed)?;
-    let is_own =
-        ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| is_same(fs, &home.join(name), path));
+    let is_own = dovecot::HOME_STORES.iter().any(|name| is_same(fs, &home.join(name), path));
     Ok(InspectedStore {
         kind: Some(found.kind),
         store,

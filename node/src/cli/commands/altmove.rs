@@ -18,7 +18,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
-use crate::time::{self, format};
+use crate::time;
 
 /// Number of files processed between progress updates.
 const FILES_AT_A_TIME: u32 = 16;
@@ -53,14 +53,7 @@ impl AltmoveArgs {
 
 pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
-    let before = args.before.as_ref().map(|typed| {
-        format::parse(typed, time::unix_s()).ok_or_else(|| {
-            AdminError::usage(format!(
-                "invalid time {typed}; use a date such as 2026-02-01 or an age such as 90d"
-            ))
-        })
-    });
-    let before = before.transpose()?;
+    let before = args.before.as_deref().map(crate::cli::typed_time::unix_s).transpose()?;
 
     let many = chosen.many;
     let turn = |record: UserRecord| {

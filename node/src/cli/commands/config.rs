@@ -76,7 +76,9 @@ pub(crate) struct ShowArgs {
 pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let file = args.file.clone().unwrap_or_else(|| globals.config_file());
     let PreflightReport { errors, warnings, users, locked_out, weak_hashes } = match load_config(&file) {
-        Ok(_) if args.syntax_only => PreflightReport::default(),
+        Ok(config) if args.syntax_only => {
+            PreflightReport { warnings: config.warnings(), ..PreflightReport::default() }
+        }
         Ok(config) => preflight::examine(&config),
         Err(errors) => PreflightReport { errors, ..PreflightReport::default() },
     };

@@ -100,7 +100,7 @@ fn fetch(
     let reader = one.reader()?;
 
     let mut exit = Exit::Ok;
-    for MailboxMatches { name, view, messages } in search(&one.account, mailboxes, &reader, typed)? {
+    for MailboxMatches { name, view, messages } in search(one, mailboxes, &reader, typed)? {
         for message in &messages {
             let mut source = FetchSource {
                 user: one.name(),

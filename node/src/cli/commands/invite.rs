@@ -6,7 +6,6 @@ use crate::admin::AdminError;
 use crate::admin::invite::{Invite, Invitee};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::time::format;
 
 /// Print a token with which one machine can join: as a node, an arbiter, an edge, or the first node of another site
 ///
@@ -49,8 +48,8 @@ pub(crate) async fn run(context: &Context, args: InviteArgs) -> Result<Exit, Adm
         }
     };
 
-    let valid_s =
-        format::parse_age_s(&args.expires).filter(|seconds| (1..=VALID_DAYS_MAX * 86_400).contains(seconds));
+    let valid_s = model::period::parse(&args.expires).and_then(|period| i64::try_from(period.as_secs()).ok());
+    let valid_s = valid_s.filter(|seconds| (1..=VALID_DAYS_MAX * 86_400).contains(seconds));
     let valid_s = valid_s.ok_or_else(|| {
         AdminError::usage(format!(
             "--expires takes a duration such as 30m or 2h, of at most {VALID_DAYS_MAX}d"

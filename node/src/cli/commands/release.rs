@@ -16,7 +16,9 @@ use store::dovecot::release::{MBOX_FILE, Mailbox, Message, Release, ReleaseForma
 use store::dovecot::{Guids, MaildirQuota};
 
 use crate::accounts::Account;
+use crate::admin::deletion::{AccountDeleted, HandBack};
 use crate::admin::search::unreadable;
+use crate::admin::users::UserLookup;
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::exit::Exit;
 use crate::cli::output::{BlockingOutput, Context};
@@ -31,8 +33,8 @@ const PROGRESS_EVERY: u64 = 100;
 
 /// Export an account as a store that Dovecot can open
 ///
-/// Clients of a Dovecot 2.3 or 2.4 that serves DIR see the same mailboxes, UIDs, flags and UIDLs. The account
-/// is not changed and Roost keeps serving it, so prevent further changes to it and point Dovecot to DIR. DIR
+/// Clients of a Dovecot 2.3 or 2.4 that serves DIR see the same mailboxes, UIDs, flags and UIDLs. Without
+/// --hand-back, the account is not changed and Roost keeps serving it. DIR
 /// contains the file `roost-release-unfinished` until the export is complete and durable. Messages whose
 /// files are missing are listed and skipped, and the command then exits with 65.
 #[derive(Debug, Args)]
@@ -43,6 +45,9 @@ pub(crate) struct ReleaseArgs {
     to: Format,
     /// A new or empty directory on the node that owns the account
     dir: PathBuf,
+    /// Then set the account aside at all sites, and defer the user until the next `roost adopt`
+    #[arg(long)]
+    hand_back: bool,
 }
 
 /// Store formats, named as in Dovecot's `mail_location`.
@@ -71,7 +76,12 @@ impl ReleaseArgs {
     pub(crate) fn to_arguments(&self) -> Result<Vec<String>, AdminError> {
         let format = self.to.name();
         let dir = absolute_argument(&self.dir)?;
-        Ok(["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into())
+        let mut words: Vec<String> =
+            ["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into();
+        if self.hand_back {
+            words.insert(1, "--hand-back".to_owned());
+        }
+        Ok(words)
     }
 }
 
@@ -83,15 +93,71 @@ impl Format {
 
 pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, AdminError> {
     let services = &context.running.services;
-    let record = context.find_user(&args.user).await?;
-    let home = services.homes.home(&record).map_err(|error| AdminError::usage(error.to_string()))?;
+    let user = context.target(&args.user, UserLookup::Current).await?;
+    let record = &user.record;
+    let home = services.homes.home(record).map_err(|error| AdminError::usage(error.to_string()))?;
     // The home is scanned for mail, so an export inside it could end up being served.
     if normalize(&args.dir).starts_with(normalize(&home)) {
         let message = format!("choose a directory outside of the account's own home {}", home.display());
         return Err(AdminError::usage(message));
     }
 
-    let one = context.open(&record).await?;
+    let hand_back = if args.hand_back { Some(HandBack::begin(context, &user).await?) } else { None };
+    let (snapshot, written) = export(context, record, args).await?;
+    let mut output = describe(&snapshot, &written, args.to, &args.dir);
+    if let Some(hand_back) = hand_back.filter(|_| written.lost.is_empty()) {
+        let stale = |error: AdminError| {
+            let dir = args.dir.display();
+            AdminError::new(
+                error.kind,
+                format!("{error}; unless the user is deferred now, remove {dir} and repeat the command"),
+            )
+        };
+        add_hand_back(&mut output, &hand_back.finish().await.map_err(stale)?);
+    }
+
+    let said = context.respond(output.text, output.value).await?;
+    if written.lost.is_empty() {
+        return Ok(said);
+    }
+
+    let count = written.lost.len();
+    let mut lost = written.lost;
+    if count > LISTED_MAX {
+        lost.truncate(LISTED_MAX);
+        lost.push("and more: --json lists them all".to_owned());
+    }
+    let lost = lost.join("\n");
+    let also = if args.hand_back { ", and the user was not handed back" } else { "" };
+    Err(AdminError::new(
+        ErrorKind::Data,
+        format!("the files of {count} messages are gone, so these were not exported{also}:\n{lost}"),
+    ))
+}
+
+fn add_hand_back(
+    output: &mut UserOutput,
+    AccountDeleted { user, pending_sites, reasons, .. }: &AccountDeleted,
+) {
+    output.text += &format!(
+        "{user} is handed back: Roost defers the user's logins and mail until the next `roost adopt`\n"
+    );
+    for (site, why) in pending_sites.iter().zip(reasons) {
+        output.text += &format!(
+            "site {site} follows as soon as it can ({why}); leave the user's home there alone until then\n"
+        );
+    }
+    output.value["handed_back"] = json!(true);
+    output.value["pending_sites"] = json!(pending_sites);
+}
+
+async fn export(
+    context: &Context,
+    record: &UserRecord,
+    args: &ReleaseArgs,
+) -> Result<(Arc<Snapshot>, Written), AdminError> {
+    let services = &context.running.services;
+    let one = context.open(record).await?;
     let snapshot = one.snapshot()?;
     let reader = one.reader()?;
     if snapshot.pending_uids > 0 {
@@ -104,7 +170,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
     let root = args.dir.clone();
     let to = args.to.into();
     let account = Arc::clone(&one.account);
-    let guids = legacy_guids(context, &record).await?;
+    let guids = legacy_guids(context, record).await?;
     let encoding = services.spool.encoding().clone();
     let mut bodies = LiveBodies { reader, account, out: context.blocking() };
     let released = Arc::clone(&snapshot);
@@ -120,24 +186,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
         })
     };
     let written = services.threads.run_command(release).await??;
-
-    let UserOutput { text, value } = describe(&snapshot, &written, args.to, &args.dir);
-    let said = context.respond(text, value).await?;
-    if written.lost.is_empty() {
-        return Ok(said);
-    }
-
-    let count = written.lost.len();
-    let mut lost = written.lost;
-    if count > LISTED_MAX {
-        lost.truncate(LISTED_MAX);
-        lost.push("and more: --json lists them all".to_owned());
-    }
-    let lost = lost.join("\n");
-    Err(AdminError::new(
-        ErrorKind::Data,
-        format!("the files of {count} messages are gone, so these were not exported:\n{lost}"),
-    ))
+    Ok((snapshot, written))
 }
 
 /// Says what was written, and how Dovecot opens it.

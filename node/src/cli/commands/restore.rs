@@ -142,5 +142,6 @@ fn account_text(account: &AccountRestored) -> String {
     if *elsewhere > 0 {
         text += &format!("  {elsewhere} messages are in other mailboxes now, and stay there\n");
     }
+    text.extend(account.notes.iter().map(|note| format!("  {note}\n")));
     text
 }

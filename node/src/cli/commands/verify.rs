@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use account::api::admin::MissingBodyCounts;
 use account::handle::AccountHandle;
+use account::owner::admin::acl_files::ACL_FILE_IGNORED;
 use account::owner::admin::verify::{Problem, Verified};
 use account::owner::admin::verify_progress::VerifyProgress;
 use auth::UserRecord;
@@ -25,7 +26,7 @@ use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
 use crate::services::lifecycle::missing_home::IfOutage;
-use crate::time::{self, format};
+use crate::time;
 
 /// How long a repair waits for the next message body from a peer site.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,14 +69,7 @@ impl VerifyArgs {
 
 pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
-    let since = args.unless_since.as_ref().map(|typed| {
-        format::parse(typed, time::unix_s()).ok_or_else(|| {
-            AdminError::usage(format!(
-                "invalid time {typed}; use a date such as 2026-02-01 or an age such as 7d"
-            ))
-        })
-    });
-    let since = since.transpose()?;
+    let since = args.unless_since.as_deref().map(crate::cli::typed_time::unix_s).transpose()?;
 
     let turn = |record: UserRecord| {
         async move {
@@ -269,6 +263,7 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
         | Problem::Removed { .. }
         | Problem::Unlisted { .. }
         | Problem::LeftOut { .. }
+        | Problem::AclFile { .. }
         | Problem::Healed { .. }
         | Problem::Journal { .. } => None,
     }
@@ -338,6 +333,7 @@ fn describe_problem(problem: &Problem) -> String {
         Problem::Kept { mailbox, base, what, .. } => format!("{mailbox}, kept mail: the file {base} {what}"),
         Problem::Orphan { mailbox, base } => format!("{mailbox}: the file {base} is no message"),
         Problem::LeftOut { file, why } => format!("{file} may hold mail that was not taken in: {why}"),
+        Problem::AclFile { file } => format!("{file} {ACL_FILE_IGNORED}"),
         Problem::Healed { what } => format!("put right: {what}"),
         Problem::Journal { what } => format!("the journal: {what}"),
     }

@@ -1,5 +1,5 @@
 //! An account moves from Dovecot to Roost and back, twice, while mbsync follows it. Each server must show the
-//! same account, so that mbsync has nothing to fetch, upload or change.
+//! same account, so that mbsync has nothing to fetch, upload or change. A user who is handed back moves three times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -83,18 +83,70 @@ fn dovecot_accepts_the_special_use_settings_from_release_even_with_quotes_in_nam
     }
 }
 
+#[test]
+fn mbsync_follows_a_maildir_user_who_is_handed_back_and_moves_again() {
+    check_hand_backs(&MAILDIR);
+}
+
+#[test]
+fn mbsync_follows_an_mdbox_user_who_is_handed_back_and_moves_again() {
+    check_hand_backs(&MDBOX);
+}
+
+/// One node serves all three moves, and Dovecot's store lies in the home.
+fn check_hand_backs(store: &Store) {
+    let node = Node::prepare().with_mail(&format!("adopt = \"manual\"\n{ROOST_SPECIAL_USE}")).started();
+    let path = node.path(&format!("mail/example.org/ada/{}", store.name));
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    node.take_ownership("mail");
+    let settings = store.settings(Version::V2_3, &path) + DOVECOT_SPECIAL_USE;
+    let client = Client { directory: tempfile::tempdir().unwrap(), mailboxes: store.mailboxes() };
+    let volume = volume();
+    let export = volume.path().join("store");
+
+    let mut handed_back = None;
+    for round in 1..=3 {
+        let Some(dovecot) = has_tool(MBSYNC).then(|| serve(Version::V2_3, &settings)).flatten() else {
+            return;
+        };
+        match &handed_back {
+            Some(known) => client.assert_unchanged(&dovecot.imap(), known, &format!("handed back {round}")),
+            None => client.create_mailboxes(&dovecot.imap()),
+        }
+        assert!(node.deliver_to(ADA, "early").starts_with('4'), "round {round}");
+        change_folders(&dovecot.imap(), &format!("Dovecot{round}"));
+        let known = client.change_and_sync(&dovecot.imap());
+        assert_clean_log(&dovecot);
+        drop(dovecot);
+
+        node.roost(&["adopt", path.to_str().unwrap(), "--user", ADA]).ok();
+        client.assert_unchanged(&node.imap(), &known, &format!("adopted {round}"));
+        node.roost(&["verify", ADA]).ok();
+        change_folders(&node.imap(), &format!("Roost{round}"));
+        handed_back = Some(client.change_and_sync(&node.imap()));
+
+        node.roost(&["release", ADA, "--hand-back", "--to", store.format, export.to_str().unwrap()]).ok();
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::rename(&export, &path).unwrap();
+        node.take_ownership("mail");
+    }
+}
+
+/// Adds a folder under one name, and gives it another.
+fn change_folders(address: &Endpoint, name: &str) {
+    let mut session = Session::login(address);
+    for command in ["CREATE Interim".to_owned(), format!("RENAME Interim {name}"), "LOGOUT".to_owned()] {
+        session.request(&command);
+    }
+}
+
 fn check_round_trips(version: Version, store: &Store) {
     let volume = volume();
     let path = volume.path().join("store");
     let first = store.settings(version, &path) + DOVECOT_SPECIAL_USE;
     let Some(mut dovecot) = has_tool(MBSYNC).then(|| serve(version, &first)).flatten() else { return };
     let client = Client { directory: tempfile::tempdir().unwrap(), mailboxes: store.mailboxes() };
-    let mut session = Session::login(&dovecot.imap());
-    for mailbox in &client.mailboxes[1..] {
-        session.request(&format!("CREATE {mailbox}"));
-        session.request(&format!("SUBSCRIBE {mailbox}"));
-    }
-    session.request("LOGOUT");
+    client.create_mailboxes(&dovecot.imap());
     for round in ["once", "twice"] {
         let known = client.change_and_sync(&dovecot.imap());
         assert_clean_log(&dovecot);
@@ -183,6 +235,15 @@ struct MbsyncView {
 }
 
 impl Client {
+    fn create_mailboxes(&self, address: &Endpoint) {
+        let mut session = Session::login(address);
+        for mailbox in &self.mailboxes[1..] {
+            session.request(&format!("CREATE {mailbox}"));
+            session.request(&format!("SUBSCRIBE {mailbox}"));
+        }
+        session.request("LOGOUT");
+    }
+
     /// Appends, flags and expunges mail, and then runs mbsync. Returns the resulting view and the
     /// HIGHESTMODSEQ of INBOX.
     fn change_and_sync(&self, address: &Endpoint) -> (MbsyncView, u64) {

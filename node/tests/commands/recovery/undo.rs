@@ -82,7 +82,7 @@ fn undo_fails_for_a_bad_time_and_for_mail_that_is_no_longer_kept() {
     node.save(ADA, "INBOX", &letter(1));
     node.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
 
-    for time in ["yesterday", "2999-01-01"] {
+    for time in ["soon", "2999-01-01"] {
         node.roost(&["undo", "-A", "--since", time]).fails(64);
     }
     let output = node.roost(&["undo", ADA, "--since", "1h"]);

@@ -155,7 +155,7 @@ fn purge_frees_space_from_before_a_restart_and_spares_recent_expunges() {
         expunge(&node, "1:2");
         node.stop();
         node.start_again();
-        assert_eq!(purge(&node), json!({ "bytes": 0, "waiting_bytes": 0, "all_wait": true }));
+        assert_eq!(purge(&node), json!({ "bytes": 0, "waiting_bytes": 2 * size, "all_wait": true }));
         assert!(has("old"), "a client of the owner before may be reading it");
 
         node.stop();

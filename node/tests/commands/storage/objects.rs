@@ -7,6 +7,7 @@ use testkit::storage::{P256, RequestCounter, bucket_keys, encryption_keys};
 
 use super::*;
 use crate::fixtures::node::eventually;
+use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 
 /// Longer than a purge waits, and within the clock skew that S3 tolerates.
 const PAST_GRACE: Duration = Duration::from_secs(600);
@@ -19,7 +20,9 @@ fn start(keys: &str) -> Option<(Node, DatabaseProcess, RequestCounter)> {
 }
 
 fn object_count(node: &Node, server: &DatabaseProcess) -> usize {
-    shell(node, &format!("find {} -name xl.meta", server.path("data/mail"))).lines().count()
+    shell(node, &format!("find {} -name xl.meta ! -path '*/claim/*'", server.path("data/mail")))
+        .lines()
+        .count()
 }
 
 fn back_up(node: &mut Node) {
@@ -32,6 +35,7 @@ fn restore(node: &mut Node) {
     node.stop();
     shell(node, "rm -r mail state && mv backup/* .");
     node.start_again();
+    node.roost(&["objects", "claim", "--yes"]).ok();
 }
 
 #[test]
@@ -63,7 +67,10 @@ fn a_message_costs_one_put_and_one_get_and_an_outage_loses_nothing() {
     assert!(node.deliver_to(ADA, "later").starts_with("250"));
     assert_eq!((view(&imap(&node))[0].1, counter.take()), (3, [1, 0]));
     // A cached copy must not hide the loss of an object.
-    shell(&node, &format!("rm -r $(ls -dt {}/*/*/* | head -1)", server.path("data/mail/test")));
+    shell(
+        &node,
+        &format!("rm -r $(ls -dt {}/*/*/* | grep -v /claim/ | head -1)", server.path("data/mail/test")),
+    );
     assert_eq!(node.roost(&["verify", ADA, "--json"]).stdout.matches("\"missing\"").count(), 1);
     node.roost(&["account", "delete", ADA, "--yes"]).ok();
     assert_eq!(object_count(&node, &server), 0);
@@ -192,4 +199,54 @@ fn a_restored_site_takes_in_the_objects_that_arrived_after_its_backup() {
     node.roost(&["account", "restored", "--all"]).ok();
     node.roost(&["verify", ADA]).ok();
     assert_eq!(node.inbox_subjects(ADA), ["earlier", "later"]);
+}
+
+#[test]
+fn a_site_that_was_reset_gives_no_object_of_a_deleted_user_to_the_next_one() {
+    let Some(server) = DatabaseProcess::minio(false) else { return };
+    let Pair { mut a, mut b, _pki } = prepared_pair([("", ""), ("", "")]);
+    a.add_mail_keys(&(bucket_keys(([127, 0, 0, 1], server.port).into()) + "format = \"objects\""));
+    start_sites([&mut a, &mut b]);
+    a.deliver_to(ADA, "old");
+    eventually("it is replicated", || (b.inbox_count(ADA) == 1).then_some(()));
+
+    a.kill();
+    shell(&a, "rm -r mail state");
+    b.wait_for_peers(false);
+    b.roost(&["account", "delete", ADA, "--yes"]).ok();
+    assert!(b.deliver_to(ADA, "new").starts_with("250"));
+    a.start_again();
+    eventually("the sync succeeds", || {
+        (b.roost(&["dsync", "sync", "-A", "--with", "a"]).code == 0).then_some(())
+    });
+    eventually("the refill is over", || (!a.path("mail/.roost/refilling").exists()).then_some(()));
+
+    a.stop();
+    a.start_again();
+    assert_eq!([&a, &b].map(|site| site.inbox_subjects(ADA)), [["new"], ["new"]]);
+    a.roost(&["objects", "claim", "--yes"]).ok();
+    assert_eq!(object_count(&a, &server), 1);
+}
+
+#[test]
+fn a_test_copy_of_a_site_deletes_no_object() {
+    let Some((mut live, server, proxy)) = start("format = \"objects\"\nobjects.cache = \"0\"") else {
+        return;
+    };
+    live.deliver_to(ADA, "earlier");
+    back_up(&mut live);
+    live.deliver_to(ADA, "later");
+
+    let copy = Node::prepare().with_mail(&(bucket_keys(proxy.address) + "format = \"objects\""));
+    shell(&copy, &format!("cp -a {}/* .", live.path("backup").display()));
+    let copy = copy.started();
+    eventually("the verdict says so", || {
+        copy.roost(&["check"]).stdout.contains("another copy").then_some(())
+    });
+    copy.roost(&["account", "delete", ADA, "--yes"]).ok();
+
+    assert_eq!(object_count(&live, &server), 2);
+    assert_eq!(live.inbox_subjects(ADA), ["earlier", "later"]);
+    live.roost(&["account", "delete", ADA, "--yes"]).ok();
+    assert_eq!(object_count(&live, &server), 0);
 }

@@ -60,6 +60,7 @@ fn all_files_belong_to_the_user_through_a_backup_a_deletion_and_a_restore() {
         node.roost(&["account", "delete", ADA, "--yes"]).ok();
         assert_eq!(shell(&node, "ls -A home/ada"), "");
 
+        assert!(node.roost(&["restore", ADA]).fails(67).contains("first"));
         node.write("users", &users());
         node.roost(&["restore", ADA]).ok();
         let counts =

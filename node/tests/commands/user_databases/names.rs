@@ -119,8 +119,9 @@ fn a_userdb_that_knows_every_name_gets_it_without_the_detail() {
 
     // The names that Roost makes up are never users.
     node.roost(&["account", "rename", ADA, "lovelace@example.org"]).ok();
-    let listed = node.roost(&["account", "list", ADA, "--json"]).json();
-    let successor = listed[0]["home"].as_str().unwrap().rsplit('/').next().unwrap();
+    let ada = auth::UserName::parse(ADA, None).unwrap();
+    let key = catalog::AccountRecord::new(ada.clone()).successor_key(&ada).unwrap();
+    let successor = key.local();
     assert_eq!(
         [successor, "ada~kept-1"].map(|local| deliver(&node, &format!("{local}@example.org"), "z")),
         [550; 2]

@@ -11,6 +11,7 @@ use store::format::convert::StoreType;
 use store::format::maildir::{directory_of, linked_inbox};
 use store::strays::{Stray, StraySearch};
 
+use crate::owner::admin::acl_files;
 use crate::owner::admin::verify::Problem;
 use crate::owner::{Owner, Setup};
 use crate::snapshot::Snapshot;
@@ -64,7 +65,9 @@ impl LeftOutCheck {
         strays.extend(search.run(fs));
 
         let problem = |Stray { path, why }| Problem::LeftOut { file: path.display().to_string(), why };
-        strays.into_iter().map(problem).collect()
+        let edited = acl_files::edited(&self.setup, shown).into_iter();
+        let edited = edited.map(|file| Problem::AclFile { file: file.display().to_string() });
+        strays.into_iter().map(problem).chain(edited).collect()
     }
 
     fn stray_search(&self, shown: &Snapshot) -> StraySearch {

@@ -1,5 +1,6 @@
 //! Operator requests that need the owner: verify, explain, purge and restore.
 
+pub mod acl_files;
 mod capture;
 pub(crate) mod convert;
 pub mod explain;

@@ -77,6 +77,8 @@ pub enum Problem {
     Journal { what: String },
     /// A file or directory may hold mail that the account lacks.
     LeftOut { file: String, why: String },
+    /// A `dovecot-acl` file was edited after its adoption.
+    AclFile { file: String },
 }
 
 /// A verification whose bodies are still to be read.
@@ -229,6 +231,7 @@ impl Problem {
             | Self::Removed { .. }
             | Self::Unlisted { .. }
             | Self::LeftOut { .. }
+            | Self::AclFile { .. }
             | Self::Healed { .. }
             | Self::Journal { .. } => true,
         }

@@ -267,8 +267,8 @@ impl Owner {
         messages: &[RetainedMessage],
     ) -> Result<Vec<Option<RestoredCopy>>, Refused> {
         let mut copies: Vec<Option<RestoredCopy>> = Vec::with_capacity(messages.len());
-        for (RetainedMessage { header, .. }, ahead) in messages.iter().zip(0..) {
-            let entry = self.new_entry(ahead)?;
+        for RetainedMessage { entry, header, .. } in messages {
+            let entry = self.image.state.returning_entry(*entry, "");
             let new = self.new_body(now, entry, header.size, header.wire_size);
             let format = &self.setup.format;
             let stage = |mailbox| format.stage_new(id, new, Source::Message { mailbox, base: &header.base });

@@ -1,5 +1,6 @@
 //! The file in which an owner leaves what it knows about the store: the times of a Maildir's directories, the ends of
-//! its UID lists or of an mdbox's current file, and when to sweep. With it, opening an account does not depend on the number of its mailboxes.
+//! its UID lists or of an mdbox's current file, and when to sweep and purge. With it, opening an account does not depend on
+//! the number of its mailboxes.
 //!
 //! Invariants:
 //! - The file applies only at the journal mark that it names. If it is missing, torn or outdated, as after an unclean
@@ -7,7 +8,8 @@
 //! - A stale owner's file is harmless, because later changes alter the journal or the directory times. So the file is
 //!   overwritten in place, and never synced.
 //!
-//! Layout, little-endian: the payload's length (4 bytes) and hash (8), then the payload in bincode.
+//! Layout: a block with the [`ScanState`], and for a dbox another with the [`SavedPurge`], which release 0.3.0 does not
+//! read. A block has the payload's length (4 bytes, little-endian) and hash (8), then the payload in bincode.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,7 +18,7 @@ use std::sync::Arc;
 use bincode::Options;
 use model::MailboxId;
 use serde::{Deserialize, Serialize};
-use store::format::dbox::WriterState;
+use store::format::dbox::{PurgeState, WriterState};
 use store::format::maildir::{DirectoryTimes, RootTime};
 
 use crate::owner::Owner;
@@ -43,6 +45,12 @@ pub(crate) struct ScanState {
     writer: WriterState,
 }
 
+#[derive(Serialize, Deserialize)]
+struct SavedPurge {
+    mark: StoredMark,
+    state: PurgeState,
+}
+
 /// The times of the mailboxes, which apply once their directories are known.
 pub(crate) struct PendingTimes {
     mark: StoredMark,
@@ -54,28 +62,37 @@ pub(crate) fn decode(payload: &[u8]) -> Option<ScanState> {
     (state.version == VERSION).then_some(state)
 }
 
-/// Returns the payload and its hash, if they match. Bytes after it are left from a longer file.
-fn verified(bytes: &[u8]) -> Option<(&[u8], u64)> {
+fn block(value: &impl Serialize) -> Option<Vec<u8>> {
+    let payload = options().serialize(value).ok()?;
+    let hash = journal::content_hash(&payload);
+    Some([&(payload.len() as u32).to_le_bytes()[..], &hash.to_le_bytes(), &payload].concat())
+}
+
+/// Takes a block from the start of `bytes`, and returns its payload. Bytes after the last are left from a longer file.
+fn take_block<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (hash, rest) = rest.split_first_chunk()?;
-    let payload = rest.get(..u32::from_le_bytes(*length) as usize)?;
-    let hash = u64::from_le_bytes(*hash);
-    (journal::content_hash(payload) == hash).then_some((payload, hash))
+    let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    if journal::content_hash(payload) != u64::from_le_bytes(*hash) {
+        return None;
+    }
+    *bytes = rest;
+    Some(payload)
 }
 
 impl Owner {
     /// Writes the file, unless it would not change.
     pub(crate) fn save_scan_state(&mut self) {
         let Some(state) = self.scan_state() else { return };
-        let Ok(payload) = options().serialize(&state) else { return };
-        let hash = journal::content_hash(&payload);
+        let Some(mut bytes) = block(&state) else { return };
+        bytes.extend(self.saved_purge(state.mark).and_then(|purge| block(&purge)).unwrap_or_default());
+        let hash = journal::content_hash(&bytes);
         if self.rest.scan_state_hash == Some(hash) {
             return;
         }
 
         let fs = &*self.setup.fs;
         let path = self.scan_state_path();
-        let bytes = [&(payload.len() as u32).to_le_bytes()[..], &hash.to_le_bytes(), &payload].concat();
         let file = match fs.open_write(&path) {
             Err(error) if error.is_not_found() => fs.create(&path),
             opened => opened,
@@ -116,14 +133,34 @@ impl Owner {
         Some(state)
     }
 
+    fn saved_purge(&self, mark: StoredMark) -> Option<SavedPurge> {
+        let dbox = Arc::clone(&self.setup.format).into_dbox()?;
+        let has_all_removals = self.image.writeback.is_placed() && !self.has_pending();
+        has_all_removals.then(|| SavedPurge { mark, state: dbox.purge_state() })
+    }
+
+    fn resume_purge(&self, payload: &[u8], mark: StoredMark) {
+        let saved = options().with_limit(payload.len() as u64).deserialize::<SavedPurge>(payload);
+        if let Some(saved) = saved.ok().filter(|saved| saved.mark == mark)
+            && let Some(dbox) = Arc::clone(&self.setup.format).into_dbox()
+        {
+            dbox.resume_purge(saved.state);
+        }
+    }
+
     /// Call this before the owner changes anything.
     pub(crate) fn load_scan_state(&mut self) {
         let Some(mark) = self.log.mark().as_ref().map(stored_mark) else { return };
         let Ok(bytes) = self.setup.fs.read(&self.scan_state_path(), BYTES_MAX) else { return };
-        let Some((payload, hash)) = verified(&bytes) else { return };
-        let Some(state) = decode(payload).filter(|state| state.mark == mark) else { return };
+        let mut rest = bytes.as_slice();
+        let Some(state) = take_block(&mut rest).and_then(decode).filter(|state| state.mark == mark) else {
+            return;
+        };
+        if let Some(payload) = take_block(&mut rest) {
+            self.resume_purge(payload, mark);
+        }
 
-        self.rest.scan_state_hash = Some(hash);
+        self.rest.scan_state_hash = Some(journal::content_hash(&bytes[..bytes.len() - rest.len()]));
         self.timers.sweep.times = state.sweep;
         self.scan.saved_writer = state.writer;
         self.image.writeback.list_ends = state.list_ends;

@@ -359,7 +359,7 @@ fn only_an_owner_of_the_same_epoch_continues_an_mdbox_file() {
 
 #[test]
 fn a_delivery_to_a_closed_account_stays_within_its_calls() {
-    for (kind, calls_max) in [(StoreKind::Maildir, 67), (StoreKind::Mdbox, 70)] {
+    for (kind, calls_max) in [(StoreKind::Maildir, 68), (StoreKind::Mdbox, 70)] {
         let mut account = Account::new(kind, 9);
         let mut calls = Vec::new();
         for _ in 0..4 {

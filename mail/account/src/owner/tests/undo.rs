@@ -315,9 +315,8 @@ fn a_site_that_learns_of_a_mass_removal_late_keeps_all_of_it() {
     }
 }
 
-/// Neither site knows of the other's copies, and merging keeps all copies.
 #[test]
-fn an_undo_at_both_sides_of_a_cut_converges_with_the_copies_of_both() {
+fn an_undo_at_both_sides_of_a_cut_brings_each_message_back_once() {
     let mut pair = pair_with_inbox();
     pair.a.run(Change::Create { name: name("Box"), special_use: None });
     let request = letters(&mut pair.a.world, "Box", 2);
@@ -333,7 +332,7 @@ fn an_undo_at_both_sides_of_a_cut_converges_with_the_copies_of_both() {
     assert_eq!([&mut pair.a, &mut pair.b].map(undo_at), [Undone::All(122), Undone::All(122)]);
     pair.link(true);
     let shown = pair.agree();
-    assert_eq!(["INBOX", "Box"].map(|mailbox| shown.texts(mailbox).len()), [240, 4]);
+    assert_eq!(["INBOX", "Box"].map(|mailbox| shown.texts(mailbox).len()), [120, 2]);
     assert_eq!(undo_at(&mut pair.b), Undone::All(0));
 }
 

@@ -18,6 +18,8 @@ const COLUMNS: usize = 8;
 pub(super) struct ParsedPasswd {
     /// The entries in file order.
     pub(super) entries: Vec<PassdbEntry>,
+    /// The line of each entry that has one.
+    pub(super) lines: Vec<usize>,
     /// Users whose lines cannot be used.
     pub(super) broken: HashMap<UserName, LineWarning>,
     /// Account claims. If several users claim one account, the first wins.
@@ -98,6 +100,7 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
             }
         }
         parsed.entries.push(entry);
+        parsed.lines.push(number);
     }
 
     let implied = |entry: &PassdbEntry| {

@@ -104,13 +104,20 @@ impl PasswdFile {
         file
     }
 
-    /// Checks a file for mistakes and weak hashes, without using it for logins.
+    /// Checks a file for mistakes and weak hashes, without using it for logins. `check_fields` returns the mistakes in
+    /// those extra fields that only the caller understands.
     pub fn audit(
         options: &PasswdFileOptions,
         realm: Option<&str>,
         fs: &dyn Fs,
+        check_fields: impl Fn(&BTreeMap<String, String>) -> Vec<String>,
     ) -> Result<PasswdAudit, Unavailable> {
-        let ParsedPasswd { entries, broken, warnings: remarks, unusable, .. } = read(options, realm, fs)?;
+        let ParsedPasswd { entries, lines, broken, warnings: mut remarks, unusable, .. } =
+            read(options, realm, fs)?;
+        for (entry, line) in entries.iter().zip(lines) {
+            remarks.extend(check_fields(&entry.extra).into_iter().map(|reason| LineWarning { line, reason }));
+        }
+
         let entries = entries.iter().filter(|entry| !entry.is_implied);
         let mut audit = PasswdAudit {
             users: entries.clone().count() + broken.len(),

@@ -62,7 +62,8 @@ mod tiers;
 mod writer;
 
 pub use commit_marker::CommittedOps;
-pub use purge::Freed;
+pub use objects::is_deleted_object;
+pub use purge::{Freed, PurgeState};
 pub use tiers::is_unmounted;
 pub use writer::WriterState;
 
@@ -111,6 +112,7 @@ pub struct Dbox {
     adopted: AdoptedStore,
     encoding: Encoding,
     bucket: Option<Arc<dyn Bucket>>,
+    generation: u64,
     uploads: Mutex<objects::PendingUploads>,
     /// Listed when an object is first missed.
     newest_objects: Mutex<Option<successors::NewestObjects>>,
@@ -173,6 +175,7 @@ impl Dbox {
             writer: Mutex::new(writer),
             encoding: home.storage.encoding.clone(),
             bucket: home.storage.bucket.clone(),
+            generation: home.storage.generation,
             uploads: Mutex::default(),
             newest_objects: Mutex::default(),
             fs,

@@ -1,10 +1,12 @@
-//! Bodies in object storage. Each object is a dbox file with one message, named `EPOCH-SECOND-ENTRY`.
+//! Bodies in object storage. Each object is a dbox file with one message, named
+//! `EPOCH-SECOND-ENTRY-gGENERATION-MICROSECOND`. Earlier releases wrote no generation, and skip it.
 //!
 //! Invariants:
 //! - An upload has finished before the record that names it is written.
 //! - An object is never changed. Its name has the owner's epoch, so a stale owner overwrites nothing (L-FN1).
-//! - An owner deletes only objects of its own or an earlier epoch that no live or retained message names.
-//!   It keeps those that may be the [last copy](super::successors) of such a message.
+//! - An owner deletes only objects of its own or an earlier epoch or generation that no live or retained message
+//!   names. It keeps those that may be the [last copy](super::successors) of such a message.
+//! - No account recovers an object of an earlier generation, which is a deleted user's mail.
 
 use std::collections::HashSet;
 use std::io;
@@ -31,6 +33,17 @@ const UPLOAD_BYTES_MAX: usize = 16 << 20;
 pub(super) fn parse_name(name: &str) -> Option<(Epoch, u32)> {
     let mut parts = name.split('-');
     Some((Epoch::parse_hex(parts.next()?)?, parts.next()?.parse().ok()?))
+}
+
+/// Whether the object belongs to an account that was deleted before `generation` began. A generation is the time of
+/// that deletion in UNIX microseconds, so the time of the upload decides for an object that names none.
+pub fn is_deleted_object(name: &str, generation: u64) -> bool {
+    let named = name.split('-').nth(3).and_then(|part| part.strip_prefix('g')?.parse::<u64>().ok());
+    match (named, parse_name(name)) {
+        (Some(named), _) => named < generation,
+        (None, Some((_, created_unix_s))) => u64::from(created_unix_s) < generation / 1_000_000,
+        (None, None) => false,
+    }
 }
 
 /// The uploads of the current batch, which run concurrently.
@@ -104,7 +117,8 @@ impl Dbox {
         object.extend_from_slice(metadata);
 
         // An imported or converted entry can be uploaded twice in one second.
-        let name = format!("{}-{now_unix_s}-{}-{:06}", new.epoch, new.entry, new.unix_us % 1_000_000);
+        let microsecond = new.unix_us % 1_000_000;
+        let name = format!("{}-{now_unix_s}-{}-g{}-{microsecond:06}", new.epoch, new.entry, self.generation);
         uploads.bytes += object.len();
         uploads.running.push(self.bucket()?.put(&name, object)?);
         Ok((format!("{PREFIX}{name}"), offset))
@@ -159,7 +173,8 @@ impl Dbox {
         let mut is_done = true;
         for (name, size) in listing {
             let Some((epoch, created)) = parse_name(&name) else { continue };
-            if epoch > own || named.contains(&*format!("{PREFIX}{name}")) {
+            let is_later_owners = epoch > own && !is_deleted_object(&name, self.generation);
+            if is_later_owners || named.contains(&*format!("{PREFIX}{name}")) {
                 continue;
             }
             if !is_old(created) || unused.len() == limit {
@@ -172,5 +187,30 @@ impl Dbox {
 
         bucket.delete(&unused)?;
         Ok((freed, is_done))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_is_a_deleted_users_by_its_generation_or_else_by_its_time() {
+        let deleted_us = 2_000_000_500;
+        for (rest, expected) in [
+            ("1999-entry", true),
+            ("1999-entry-000007", true),
+            ("2000-entry-000007", false),
+            // A site that is cut off goes on with the deleted generation.
+            ("2001-entry-g0-000007", true),
+            // Its clock may be behind.
+            ("1999-entry-g2000000500-000007", false),
+        ] {
+            assert_eq!(
+                is_deleted_object(&format!("{}-{rest}", Epoch::new(1, 1)), deleted_us),
+                expected,
+                "{rest}"
+            );
+        }
     }
 }

@@ -15,6 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nfs_compat::{Error, File, Result};
+use serde::{Deserialize, Serialize};
 
 use super::tiers::StorageTier;
 use super::writer::{FileHeader, temporary_epoch};
@@ -29,16 +30,20 @@ pub(super) const RECLAIM_BYTES_MIN: u64 = 1 << 20;
 pub(super) const REWRITTEN_AT_ONCE: usize = 4;
 /// Maximum number of files deleted per pass.
 pub(super) const REMOVED_AT_ONCE: usize = 2000;
+/// The most removals that pass to the next owner one by one.
+const SAVED_REMOVALS_MAX: usize = 256;
 
 /// The offset and length of a body.
 pub(super) type Range = (u64, u64);
 
-/// Tracks the messages removed since the account was opened, and decides when a purge pass is due. `Name`
-/// identifies a file.
-#[derive(Default)]
+/// Tracks the removed messages, and decides when a purge pass is due. `Name` identifies a file.
+///
+/// It passes from one owner to the next, because a busy node closes an account long before a pass is allowed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct PurgeTracker<Name> {
+    /// All removals after this time are known.
     since_unix_s: Option<i64>,
-    /// True after this owner's first pass, which also reclaims removals by earlier owners.
+    /// True after the first pass, which also reclaims the removals that are not known.
     has_scanned: bool,
     /// True if the last pass left work undone.
     has_more: bool,
@@ -62,7 +67,23 @@ impl<Name: Clone + Default> PurgeTracker<Name> {
         self.lately.push((now_unix_s, file, (extent.offset, extent.stored)));
     }
 
-    /// Lets the next removal cause a pass however small it is, as an owner's first one does.
+    /// A copy for the next owner. Of many removals it has only the last time, which then delays the whole pass.
+    pub(super) fn saved(&self) -> Self {
+        if self.lately.len() <= SAVED_REMOVALS_MAX {
+            return self.clone();
+        }
+        let last = self.lately.iter().map(|(removed_unix_s, ..)| *removed_unix_s).max();
+        Self { since_unix_s: self.since_unix_s.max(last), ..Self::unfinished() }
+    }
+
+    /// Continues the previous owner's tracker. The caller guarantees that it has every removal that this one lacks.
+    pub(super) fn resume(&mut self, mut saved: Self) {
+        saved.octets += self.octets;
+        saved.lately.append(&mut self.lately);
+        *self = saved;
+    }
+
+    /// Lets the next removal cause a pass however small it is, as the first one does.
     pub(super) fn lower_threshold(&mut self) {
         self.has_scanned = false;
     }
@@ -95,6 +116,13 @@ impl<Name: Clone + Default> PurgeTracker<Name> {
     pub(super) fn end_pass(&mut self, is_done: bool) {
         self.has_more = !is_done;
     }
+}
+
+/// What an owner leaves for the next one about the space that is to be reclaimed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PurgeState {
+    own: PurgeTracker<u32>,
+    adopted: PurgeTracker<Arc<str>>,
 }
 
 /// The state of one purge pass over all tiers.
@@ -134,6 +162,21 @@ pub(super) enum FilePurgeOutcome {
 }
 
 impl Dbox {
+    /// The caller guarantees that all removed bodies have been retired.
+    pub fn purge_state(&self) -> PurgeState {
+        PurgeState { own: self.removed.lock().saved(), adopted: self.left.lock().removed.saved() }
+    }
+
+    /// The caller guarantees that the journal has not changed since the state was taken.
+    pub fn resume_purge(&self, state: PurgeState) {
+        self.removed.lock().resume(state.own);
+
+        // The adopted store has no daily pass for small removals.
+        let adopted = &mut self.left.lock().removed;
+        adopted.resume(state.adopted);
+        adopted.lower_threshold();
+    }
+
     /// Runs a pass regardless of how much was removed, and includes the file being written. The caller
     /// guarantees that no earlier owner removed anything after `quiet_unix_s`. A pass handles a limited
     /// number of files, so repeat the call until it frees nothing.
@@ -215,10 +258,16 @@ impl Dbox {
     fn purge_tier(&self, tier: &StorageTier, pass: &mut PurgePass) -> Result<Vec<String>> {
         let names = self.tiers.names(tier)?;
         for name in &names {
-            let number = self.number_of(name);
-            let Some(number) = number.filter(|number| self.writer.lock().current() != Some(*number)) else {
+            let Some(number) = self.number_of(name) else { continue };
+            let current_length = self.writer.lock().length_if_current(number);
+            if let Some(length) = current_length {
+                // It may have messages that are not committed yet, so it is left to the next pass.
+                if is_mostly_dead(length, taken_by(pass.kept.get(&number).map_or(&[], Vec::as_slice))) {
+                    self.writer.lock().end_file();
+                    pass.is_done = false;
+                }
                 continue;
-            };
+            }
             if i64::from(number) >= pass.before_unix_s {
                 pass.is_done &= pass.kept.contains_key(&number);
                 continue;
@@ -258,14 +307,14 @@ impl Dbox {
         let path = &tier.directory.join(name);
         kept.sort_unstable();
         kept.dedup();
-        let taken: u64 = kept.iter().map(|(_, size)| size + HEADER_BYTES).sum();
+        let taken = taken_by(&kept);
         // Most files are mostly live and can be skipped without I/O.
         if taken > FILE_BYTES_MAX / 2 || (!kept.is_empty() && self.files == DboxKind::OfOne) {
             return Ok(FilePurgeOutcome::Unchanged);
         }
 
         let length = self.fs.metadata(path)?.length;
-        if !kept.is_empty() && (length.saturating_sub(taken) < RECLAIM_BYTES_MIN || taken > length / 2) {
+        if !kept.is_empty() && !is_mostly_dead(length, taken) {
             return Ok(FilePurgeOutcome::Unchanged);
         }
 
@@ -356,6 +405,15 @@ impl Dbox {
         }
         Ok(())
     }
+}
+
+fn taken_by(bodies: &[Range]) -> u64 {
+    bodies.iter().map(|(_, size)| size + HEADER_BYTES).sum()
+}
+
+/// Whether a file of this length is worth rewriting if `taken` bytes of it must stay.
+fn is_mostly_dead(length: u64, taken: u64) -> bool {
+    length.saturating_sub(taken) >= RECLAIM_BYTES_MIN && taken <= length / 2
 }
 
 /// Extends each body range to include its header and metadata. Returns `None` if any record is unreadable.

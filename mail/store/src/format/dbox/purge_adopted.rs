@@ -40,10 +40,9 @@ const BLOCK_BYTES: usize = 4096;
 /// The ranges of removed messages, by file.
 type RemovalList = BTreeMap<Arc<str>, BTreeSet<Range>>;
 
-/// Legacy messages removed since the account was opened. `unlisted` holds those not yet written to the
-/// removal list.
+/// The removed legacy messages. `unlisted` holds those not yet written to the removal list.
 pub(super) struct LegacyRemovals {
-    removed: PurgeTracker<Arc<str>>,
+    pub(super) removed: PurgeTracker<Arc<str>>,
     unlisted: RemovalList,
 }
 

@@ -222,7 +222,10 @@ impl Dbox {
         if let Some(bucket) = &self.bucket
             && (self.files == DboxKind::Objects || self.fs.exists(&self.root)?)
         {
-            for (name, _) in bucket.list()?.iter().filter(|(name, _)| objects::parse_name(name).is_some()) {
+            let is_own = |name: &str| {
+                objects::parse_name(name).is_some() && !objects::is_deleted_object(name, self.generation)
+            };
+            for (name, _) in bucket.list()?.iter().filter(|(name, _)| is_own(name)) {
                 left.extend(scan_file(
                     &*bucket.open(name, true)?,
                     &format!("{}{name}", objects::PREFIX),

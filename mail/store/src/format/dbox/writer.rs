@@ -164,9 +164,9 @@ impl Writer {
         self.epoch
     }
 
-    /// Returns the number of the file that is open for writing.
-    pub(super) fn current(&self) -> Option<u32> {
-        self.open.as_ref().map(|_| self.number)
+    /// Returns the length of file `number`, if it is open for writing.
+    pub(super) fn length_if_current(&self, number: u32) -> Option<u64> {
+        self.open.as_ref().filter(|_| self.number == number).map(|open| open.end)
     }
 
     /// Stops appending to file `number`.

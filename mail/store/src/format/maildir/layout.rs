@@ -16,7 +16,7 @@ use nfs_compat::{DirEntry, EntryKind, ErrorKind, Fs, Result, publish};
 use super::NameEscape;
 
 /// The file in each mailbox directory that holds the mailbox id as 32 hex digits.
-pub(super) const ID_FILE: &str = "roost-mailbox";
+pub(in crate::format) const ID_FILE: &str = "roost-mailbox";
 /// Roost's state directory. It looks like a mailbox if the home is itself a Maildir, but is never treated as
 /// one.
 const STATE_DIRECTORY: &str = ".roost";
@@ -275,6 +275,13 @@ pub(super) fn create(fs: &dyn Fs, tree: Tree<'_>, name: &MailboxName, id: Mailbo
         write_id(fs, &directory, id)?;
     }
     Ok(directory)
+}
+
+/// The mailbox's `dovecot-acl`, if it is newer than the id that the directory got at its adoption.
+pub fn edited_acl_file(fs: &dyn Fs, directory: &Path) -> Option<PathBuf> {
+    let file = directory.join(crate::dovecot::acl::FILE);
+    let edited = fs.metadata(&file).ok()?.modified;
+    (edited > fs.metadata(&directory.join(ID_FILE)).ok()?.modified).then_some(file)
 }
 
 #[cfg(test)]

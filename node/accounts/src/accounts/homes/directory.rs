@@ -229,9 +229,7 @@ impl AccountDirectory {
             return Ok(());
         }
 
-        let Ok(home) = self.homes.home_of(&entry.user, &entry.account, entry.home.as_deref()) else {
-            return Ok(());
-        };
+        let Some(home) = self.presumed_home(entry) else { return Ok(()) };
         let learned = self.owners.learn(account_id(&entry.account), home, &entry.extra);
         learned
             .map_err(|why| Unavailable(format!("the database entry of {} is unusable: {why:#}", entry.user)))
@@ -250,10 +248,6 @@ impl AccountDirectory {
         let has_no_uid = self.owners.of_account(account).is_ok_and(|owner| owner.is_none());
         has_no_uid
             && self.journal_in(&self.absolute(&placement.home)).is_ok_and(|found| found == Some(account))
-    }
-
-    pub fn default_home(&self, key: &UserName) -> Option<PathBuf> {
-        self.homes.home_of(key, key, None).ok()
     }
 
     /// A path as the catalog stores it. The user database may reach `mail.root` by its real path.
@@ -282,17 +276,17 @@ impl AccountStorage for AccountDirectory {
 
     fn resolve(&self, entry: PassdbEntry, find: FindEntry<'_>) -> Result<PassdbEntry, Unavailable> {
         self.learn_owner(&entry)?;
-        let resolved = Resolver { directory: self, find }.resolve(entry)?;
+        let resolved = self.with_implied_home(Resolver { directory: self, find }.resolve(entry)?);
         self.learn_owner(&resolved)?;
         Ok(resolved)
     }
 
     fn departed(&self, user: &UserName, find: FindEntry<'_>) -> Result<PassdbEntry, Unavailable> {
-        Resolver { directory: self, find }.departed(user)
+        Ok(self.with_implied_home(Resolver { directory: self, find }.departed(user)?))
     }
 
     fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)> {
-        let home = self.homes.home_of(&entry.user, &entry.account, entry.home.as_deref()).ok()?;
+        let home = self.presumed_home(entry)?;
         let location = AccountLocation { home, mail: entry.mail.clone(), ..AccountLocation::default() };
         let root = location
             .configured_store(self.location.as_ref(), entry.user.as_str())

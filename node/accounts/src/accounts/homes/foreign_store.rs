@@ -5,17 +5,14 @@
 use std::sync::atomic::Ordering;
 
 use config::{Adoption, MailLocation};
-use nfs_compat::{ErrorKind, Fs};
-use store::dovecot::{Location, MboxStore, StoreKind};
+use nfs_compat::Fs;
+use store::dovecot::{Location, MboxStore, StoreKind, stores_in};
 use store::paths::Home;
 
 use super::AccountLocation;
 use super::side_files::{self, SideFiles};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
-
-/// Where a store is looked for without a location, relative to the home.
-const USUAL_ROOTS: [&str; 5] = ["Maildir", "mdbox", "sdbox", "mail", ""];
 
 pub enum ForeignStore {
     InPlace(Location),
@@ -43,15 +40,7 @@ impl AccountLocation {
             return Ok(Some(ForeignStore::InPlace(found)));
         }
 
-        for name in USUAL_ROOTS {
-            let root = self.home.join(name).components().collect::<std::path::PathBuf>();
-            match Location::recognise(fs, &root) {
-                Ok(Some(found)) => return Ok(Some(ForeignStore::InPlace(found))),
-                Err(error) if error.kind != ErrorKind::NotADirectory => return Err(error.into()),
-                Ok(None) | Err(_) => {}
-            }
-        }
-        Ok(None)
+        Ok(stores_in(fs, &self.home)?.into_iter().next().map(ForeignStore::InPlace))
     }
 
     /// The files of `store` that the user's location puts elsewhere. Blocking.

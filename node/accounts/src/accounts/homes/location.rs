@@ -6,6 +6,8 @@
 //! - An account that has had mail keeps its store. One that never had any is reinitialized when the location
 //!   names another store.
 
+use std::sync::atomic::Ordering;
+
 use account::{Owner, Request, Scan, Setup, Snapshot};
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
@@ -27,6 +29,9 @@ impl Account {
         let state = self.home_state(&home)?;
         let is_new = state == HomeState::New;
         let entry = self.checked_entry(&home, state)?;
+        if is_new && entry.record.is_handed_back() && !self.may_adopt.load(Ordering::Acquire) {
+            return Err(AccountError::NotAdopted);
+        }
         let foreign = if is_new { self.store_to_adopt()? } else { None };
         if state != HomeState::Used {
             self.rollback_check.known.exceed_uid_validity(entry.record.uid_validity);
@@ -52,7 +57,7 @@ impl Account {
 
         home.check_mounted(fs)?;
         // A deleted user's indexes and lists outlive the store, and are not for the name's next user.
-        if let Some(store) = foreign.filter(|_| entry.applied == 0) {
+        if let Some(store) = foreign.filter(|_| entry.applied == 0 || entry.record.follows_hand_back()) {
             self.attach_side_files(&store, &home)?;
         }
         self.record_placement(entry, &home, state)?;

@@ -2,6 +2,7 @@
 
 mod alternative;
 pub mod caches;
+mod default_home;
 pub mod directory;
 pub mod files;
 pub mod foreign_store;

@@ -119,6 +119,12 @@ impl Account {
         entry.record.create(if state == HomeState::New { time::unix_us() } else { 0 });
         let mut placement = self.placement(&entry, home);
         placement.is_default_home |= self.has_default_home.load(Ordering::Relaxed);
+        if state == HomeState::New
+            && directory.due_home(&Entry { placement: Some(placement.clone()), ..entry.clone() }).is_some()
+        {
+            // As a pending rename, it moves to its name's home once that is free.
+            placement.named_at_us = 0;
+        }
         match directory.place(entry, placement) {
             // Mail stays readable on a volume that is full or read-only.
             Err(AccountError::Fs(error)) if state == HomeState::Used && error.is_unwritable() => Ok(()),

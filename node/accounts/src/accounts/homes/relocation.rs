@@ -20,12 +20,8 @@ const STORE_DEPTH: u32 = 4;
 impl AccountDirectory {
     /// Where an account that is in `home` belongs, according to its new name's entry.
     pub fn wanted_home(&self, named: &UserRecord, home: &Path) -> Result<PathBuf, AccountError> {
-        // An operator has moved the default home to the new name.
-        if named.home.is_none() && self.default_home(&named.user).as_deref() == Some(home) {
-            return Ok(home.to_owned());
-        }
-
-        let location = self.homes.location(named)?;
+        let field = named.home.clone().or_else(|| self.implied_home(&named.account));
+        let location = self.homes.location(&UserRecord { home: field, ..named.clone() })?;
         if !home.starts_with(&location.home) || home == location.home {
             return Ok(location.home);
         }
@@ -48,7 +44,10 @@ impl AccountDirectory {
             return Err(Error::new("move", from, std::io::Error::other("it also holds other stores")).into());
         }
 
-        if is_vacant(fs, to)? && fs.exists(to)? {
+        if !is_vacant(fs, to)? {
+            return Err(AccountError::HomeExists { from: from.to_owned(), to: to.to_owned() });
+        }
+        if fs.exists(to)? {
             remove_empty_tree(fs, to)?;
         }
         let parent = to.parent().unwrap_or(to);
@@ -58,8 +57,8 @@ impl AccountDirectory {
         Ok(fs.sync_dir(from.parent().unwrap_or(from))?)
     }
 
-    /// Records the entry's rename as carried out, if the account is in `home`.
-    pub fn confirm_home(&self, entry: &Entry, home: &Path) -> Result<(), AccountError> {
+    /// Records the entry's rename as carried out, if the account is in `home`. `named` is its new name's entry.
+    pub fn confirm_home(&self, entry: &Entry, named: &UserRecord, home: &Path) -> Result<(), AccountError> {
         let current = self.catalog.read().entry(&entry.record.key);
         let Some(mut placement) = current.stored().cloned() else { return Ok(()) };
         if self.journal_in(home)? != Some(entry.record.id()) {
@@ -67,7 +66,7 @@ impl AccountDirectory {
         }
 
         let home = self.relative(home);
-        placement.is_default_home &= placement.home == home;
+        placement.is_default_home = named.home.is_none();
         self.place(
             current,
             Placement { named_at_us: entry.record.named_at_us(), alias: None, home, ..placement },

@@ -79,7 +79,7 @@ impl Resolver<'_> {
         }
 
         match self.occupant(&place.home) {
-            Some(occupant) if occupant.record.key == user.account => Ok(user),
+            Some(occupant) if occupant.record.key == user.account => self.avoid_copy(user, &place),
             Some(occupant) if !self.has_store(&occupant, &place) => match inner {
                 Some(inner) => self.resolve(self.at_home_in(inner, user)),
                 None => self.find_own(user, &place),
@@ -105,10 +105,11 @@ impl Resolver<'_> {
         }
 
         let mut user = self.recorded_user(&entry);
-        if self.needs_kept_home(&entry)? {
+        let is_arriving = entry.stored().is_none() && entry.record.exists();
+        if is_arriving && self.place(&user).is_none() {
             user.home = Some(Path::new(KEPT_HOMES).join(entry.record.key.as_str()));
         }
-        if !entry.is_rename_pending() {
+        if !is_arriving && !entry.is_rename_pending() {
             return Ok(user);
         }
         match self.place(&user) {
@@ -117,18 +118,14 @@ impl Resolver<'_> {
         }
     }
 
-    /// The default home of a renamed account has its former name, whose next user's entry may name that home.
-    fn needs_kept_home(&self, entry: &Entry) -> Result<bool> {
-        let record = &entry.record;
-        if entry.stored().is_some() || !record.exists() {
-            return Ok(false);
-        }
-
-        let is_key_reused =
-            self.directory.catalog.read().renamed(&record.key).is_some_and(|key| *key != record.key);
-        match self.directory.default_home(&record.key) {
-            Some(home) => Ok(is_key_reused && !self.is_in(entry, &home)?),
-            None => Ok(true),
+    /// The default home of a new name may hold a copy of the account, which has missed mail since it was made.
+    fn avoid_copy(&self, user: PassdbEntry, place: &Place) -> Result<PassdbEntry> {
+        let own = self.directory.catalog.read().entry(&user.account);
+        let was_renamed = user.home.is_none() && own.record.named_at_us() > 0;
+        let recorded = own.stored().filter(|_| was_renamed).map(|at| self.directory.absolute(&at.home));
+        match recorded {
+            Some(home) if home != place.home && self.is_in(&own, &home)? => Ok(self.with_home(&home, user)),
+            Some(_) | None => Ok(user),
         }
     }
 
@@ -141,7 +138,8 @@ impl Resolver<'_> {
     /// `None` if the location is invalid, which opening the account reports.
     fn place(&self, user: &PassdbEntry) -> Option<Place> {
         let AccountDirectory { homes, location: default, .. } = self.directory;
-        let home = homes.home_of(&user.user, &user.account, user.home.as_deref()).ok()?;
+        let field = user.home.clone().or_else(|| self.directory.implied_home(&user.account));
+        let home = homes.home_of(&user.user, &user.account, field.as_deref()).ok()?;
         let location = AccountLocation { home, mail: user.mail.clone(), ..AccountLocation::default() };
         let configured = location.configured_store(default.as_ref(), user.user.as_str()).ok()?;
 
@@ -217,7 +215,7 @@ impl Resolver<'_> {
 
     /// Two names are not aliases just because `mail.account_dir` fails to tell them apart.
     fn is_default_of_both(&self, occupant: &Entry, user: &PassdbEntry, place: &Place) -> bool {
-        user.home.is_none() && self.directory.default_home(&occupant.record.key).as_ref() == Some(&place.home)
+        user.home.is_none() && self.directory.is_default_home_of(&occupant.record, &place.home)
     }
 
     /// Gives `user` the account that is in its store, unless that may be another person's.
@@ -259,7 +257,13 @@ impl Resolver<'_> {
     fn find_own(&self, user: PassdbEntry, place: &Place) -> Result<PassdbEntry> {
         let directory = self.directory;
         let own = directory.catalog.read().entry(&user.account);
-        let Some(placement) = own.stored() else { return Ok(user) };
+        let Some(placement) = own.stored() else {
+            let interim = if user.home.is_none() { directory.interim_home(&own) } else { Ok(None) };
+            return Ok(match interim.map_err(unavailable)? {
+                Some(home) => self.with_home(&home, user),
+                None => user,
+            });
+        };
         let recorded = directory.absolute(&placement.home);
 
         if let Some(successor) = self.yield_to_alias(&own, &user, place)? {
@@ -275,12 +279,17 @@ impl Resolver<'_> {
             return Ok(user);
         }
 
-        for home in [recorded].into_iter().chain(directory.default_home(&user.user)) {
+        for home in [recorded.clone()].into_iter().chain(directory.default_home(&user.user)) {
             if self.is_in(&own, &home)? {
                 return Ok(self.with_home(&home, user));
             }
         }
-        Ok(user)
+
+        // A home that is lost, or is just getting its journal, stays the account's unless it has passed to another.
+        let is_kept = user.home.is_none()
+            && placement.is_default_home
+            && self.occupant(&recorded).is_none_or(|occupant| occupant.record.key == own.record.key);
+        Ok(if is_kept { self.with_home(&recorded, user) } else { user })
     }
 
     /// Renames an account whose name has passed to another store, while an alias still has the account's store.

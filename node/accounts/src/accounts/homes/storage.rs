@@ -32,15 +32,11 @@ pub struct SiteStorage {
 
 impl SiteStorage {
     pub fn retention_of(&self, user: &str) -> Duration {
+        let user = model::user::original_name(user);
         let applies = |rule: &&config::Retention| {
-            rule.users.iter().any(|pattern| {
-                model::wildcard::matches(
-                    &pattern.trim().to_lowercase(),
-                    &model::user::original_name(user).to_lowercase(),
-                )
-            })
+            rule.users.iter().any(|pattern| model::user_pattern::matches(pattern, &user))
         };
-        self.retention.iter().filter(applies).map(|rule| rule.keep.0).max().unwrap_or_default()
+        self.retention.iter().filter(applies).map(|rule| rule.keep.length).max().unwrap_or_default()
     }
 }
 
@@ -70,6 +66,7 @@ impl Account {
         Ok(StorageOptions {
             encoding: storage.encoding.clone(),
             bucket,
+            generation: shared.directory.catalog.read().entry(&self.key).applied,
             prefers_objects: storage.prefers_objects,
             mbox,
             name_escape: storage.name_escape,

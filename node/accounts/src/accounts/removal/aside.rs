@@ -1,6 +1,6 @@
 //! Lists and expires the files that deletions have kept in `ROOT/.roost/aside`. All functions block.
 //!
-//! Invariant: only the remains of a missing home expire. Anything else waits for an operator.
+//! Invariant: only the remains of a missing home or a hand-back expire. Anything else waits for an operator.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

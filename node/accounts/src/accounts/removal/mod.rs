@@ -18,8 +18,9 @@ use std::sync::Arc;
 
 use account::{OpenError, Owner};
 use catalog::{AccountRef, Deletion, DeletionCause, Entry, Generation};
-use model::Epoch;
+use model::{Dot, Epoch, VersionVector};
 use replication::AUDIT;
+use store::format::dbox::is_deleted_object;
 use store::paths::Home;
 use store::spool::Spool;
 
@@ -34,7 +35,21 @@ use rescue::{Provenance, Rescue};
 /// A deletion that is yet to be recorded.
 pub struct DeletionOrder {
     pub of: Generation,
-    pub cause: DeletionCause,
+    cause: DeletionCause,
+    /// For a hand-back: the last operation of each replica that is in the export.
+    exported: Option<Vec<Dot>>,
+}
+
+impl DeletionOrder {
+    pub fn new(of: Generation, cause: DeletionCause) -> Self {
+        Self { of, cause, exported: None }
+    }
+
+    /// The files are kept for `mail.hold`, and mail that the export lacks goes to a kept account.
+    pub fn hand_back(of: Generation, exported: &VersionVector) -> Self {
+        let exported = exported.iter().filter_map(|(replica, head)| Dot::new(replica, head.seq)).collect();
+        Self { of, cause: DeletionCause::Command, exported: Some(exported) }
+    }
 }
 
 /// Whether this site had anything of a deleted account.
@@ -99,7 +114,7 @@ impl Account {
     }
 
     /// Whether mail that is merged into that account is retained at least as long as it is here.
-    fn is_retained_in(&self, into: &AccountRef) -> bool {
+    pub fn is_retained_in(&self, into: &AccountRef) -> bool {
         let target = self.shared.directory.catalog.read().entry(&into.key);
         self.shared.storage.retention_of(target.user().as_str()) >= self.retention()
     }
@@ -107,7 +122,10 @@ impl Account {
 
 impl Removal<'_> {
     /// Does all that can fail before it records the deletion, so that an outage leaves the account as it was.
-    fn record(mut self, DeletionOrder { of, cause }: DeletionOrder) -> Result<Removed, AccountError> {
+    fn record(
+        mut self,
+        DeletionOrder { of, cause, exported }: DeletionOrder,
+    ) -> Result<Removed, AccountError> {
         let shared = &self.account.shared;
         let mut found = self.look()?;
         if of != self.entry.record.generation()
@@ -130,8 +148,11 @@ impl Removal<'_> {
         }
 
         let owner = self.open_unprotected(found, &cause)?;
-        let is_merge = matches!(cause, DeletionCause::Merged { .. });
-        if is_merge && owner.as_ref().is_some_and(|owner| !owner.has_all_mbox_mail(now())) {
+        let is_mail_wanted = matches!(cause, DeletionCause::Merged { .. }) || exported.is_some();
+        if exported.is_some() && owner.is_none() {
+            return Err(AccountError::NotOpen);
+        }
+        if is_mail_wanted && owner.as_ref().is_some_and(|owner| !owner.has_all_mbox_mail(now())) {
             return Err(AccountError::MboxUnread);
         }
 
@@ -146,16 +167,20 @@ impl Removal<'_> {
             None if found == Found::Unopened && !plan.has_files() => Some(Vec::new()),
             None => None,
         };
-        let users = shared.directory.catalog.read().users_of(&self.entry);
-        self.entry.record.delete(time::unix_us(), Some(shared.site), seen, cause);
-        self.entry.record.set_deleted_users(users);
+        if let Some(exported) = exported {
+            self.entry.record.hand_back(time::unix_us(), shared.site, exported);
+        } else {
+            let users = shared.directory.catalog.read().users_of(&self.entry);
+            self.entry.record.delete(time::unix_us(), Some(shared.site), seen, cause);
+            self.entry.record.set_deleted_users(users);
+        }
         shared.directory.commit(vec![self.entry.clone()])?;
 
-        if is_merge && let Some(owner) = &owner {
+        if is_mail_wanted && let Some(owner) = &owner {
             plan.disposal = Rescue::new(&self, owner, Provenance::Journal).queue()?;
         }
         drop(owner);
-        self.finish(&plan)
+        self.finish(plan)
     }
 
     /// Fails under a legal hold or a retention period. Returns `None` for an account that cannot be opened, so that
@@ -196,14 +221,16 @@ impl Removal<'_> {
         let plan = match saved {
             Some(plan) if found != Found::Foreign => plan,
             Some(_) | None => {
-                if found != Found::Journal && self.leaves_home_alone()? {
+                // At a site that has not adopted the store, it is still the other server's.
+                let is_other_servers = found == Found::Unopened && self.is_hand_back();
+                if is_other_servers || (found != Found::Journal && self.leaves_home_alone()?) {
                     found = Found::Foreign;
                 }
                 self.examine(found)?
             }
         };
         plan.prepare(&*self.account.fs)?;
-        self.finish(&plan)
+        self.finish(plan)
     }
 
     /// Whether files without a journal are a panel's new ones, or those of the account that this one is merged into.
@@ -237,9 +264,11 @@ impl Removal<'_> {
                 if self.has_witness {
                     plan.disposal = if_unreadable;
                 } else if self.entry.record.exists() {
-                    // These may be the next generation's, whose purge removes the objects that it does not need.
-                    plan.objects.clear();
-                    plan.disposal = Disposal::KeepAside;
+                    // Unlike an object, a file does not say whether it is the next generation's.
+                    plan.objects.retain(|name| is_deleted_object(name, self.entry.record.generation()));
+                    if plan.has_files() {
+                        plan.disposal = Disposal::KeepAside;
+                    }
                 } else if if_unreadable == Disposal::KeepForHold {
                     plan.disposal = if_unreadable;
                 }
@@ -317,6 +346,10 @@ impl Removal<'_> {
         self.entry.record.deletions.iter().filter(|deletion| deletion.of == self.on_disk)
     }
 
+    fn is_hand_back(&self) -> bool {
+        self.deletions().next().is_some() && self.deletions().all(Deletion::is_hand_back)
+    }
+
     /// Opens the account without publishing it.
     fn open(&self) -> Result<Owner, AccountError> {
         let fs = &*self.account.fs;
@@ -334,9 +367,16 @@ impl Removal<'_> {
         Ok(Owner::open(setup, now())?)
     }
 
-    fn finish(&self, plan: &RemovalPlan) -> Result<Removed, AccountError> {
+    fn finish(&self, mut plan: RemovalPlan) -> Result<Removed, AccountError> {
         let account = self.account;
-        self.execute(plan)?;
+        if self.is_hand_back() {
+            // The next adoption must keep the UIDVALIDITY that clients know.
+            plan.uid_validity = 0;
+            if plan.disposal == Disposal::Destroy {
+                plan.disposal = Disposal::KeepForHold;
+            }
+        }
+        self.execute(&plan)?;
 
         let mut entry = self.entry.clone();
         entry.applied = entry.record.generation();
@@ -346,7 +386,8 @@ impl Removal<'_> {
         if let Err(error) = nfs_compat::probe::remove_all(&*account.shared.fs, &self.workspace()) {
             tracing::warn!(user = account.user, %error, "cannot remove the notes of a finished deletion");
         }
-        tracing::info!(target: AUDIT, user = account.user, account = %account.id, "account deleted");
+        let what = if self.is_hand_back() { "handed back" } else { "deleted" };
+        tracing::info!(target: AUDIT, user = account.user, account = %account.id, "account {what}");
         Ok(if plan.disposal == Disposal::KeepAside {
             Removed::SetAside
         } else if self.has_witness || plan.has_files() {

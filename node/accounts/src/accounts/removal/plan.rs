@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use catalog::coding;
-use nfs_compat::{Error, Fs, Result, publish};
+use nfs_compat::{Error, ErrorKind, Fs, Result, publish};
 use serde::{Deserialize, Serialize};
 use store::body::Body;
 use store::paths::StorageOptions;
@@ -29,7 +29,8 @@ pub(super) enum Disposal {
     Destroy,
     /// The files may have mail that must survive, but cannot be read.
     KeepAside,
-    /// They belong to a missing home, which may only have been moved. They are kept for `mail.hold`.
+    /// They belong to a user who was handed back, or to a missing home, which may only have been moved. They are kept
+    /// for `mail.hold`.
     KeepForHold,
 }
 
@@ -144,7 +145,13 @@ impl Removal<'_> {
             self.keep_aside(plan)?;
         }
         if let Some(bucket) = account.storage_of_copy(account.id).bucket {
-            bucket.delete(&plan.objects)?;
+            match bucket.delete(&plan.objects) {
+                // The site that takes the claim removes them.
+                Err(error) if error.kind == ErrorKind::NotPermitted => {
+                    tracing::warn!(user = account.user, %error, "the objects of a deleted account stay in the bucket");
+                }
+                deleted => deleted?,
+            }
         }
         for bin in plan.bins() {
             unless_missing(nfs_compat::probe::remove_all(fs, &bin))?;
@@ -195,7 +202,7 @@ impl Removal<'_> {
             tracing::info!(
                 user = account.user,
                 ?kept_in,
-                "the remains of a missing home are kept for mail.hold"
+                "the remains of the account are kept for mail.hold"
             );
             return Ok(());
         }

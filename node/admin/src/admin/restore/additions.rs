@@ -15,11 +15,12 @@ use account::snapshot::scripts::ScriptName;
 use account::{Change, MessageView, Refused};
 use backup::BodyId;
 use model::state::ShownScript;
-use model::{AccountState, ContentId, Dot, EntryId, Flag, MailboxId, SystemFlag, uid_allocation};
+use model::{AccountState, Flag, MailboxId, MailboxName, SystemFlag, uid_allocation};
 use store::spool::Spooled;
 
 use super::at_owner::AccountRestore;
 use super::missing::{self, MissingMail};
+use super::remainder::subfolder_notes;
 use super::source::{BATCH_MESSAGES, Fetched, blocking};
 use crate::admin::{AdminError, ErrorKind};
 use crate::services::lifecycle::transfer::import_batch;
@@ -27,6 +28,8 @@ use crate::time;
 
 impl AccountRestore<'_> {
     pub(super) async fn add_missing(&mut self) -> Result<(), AdminError> {
+        self.check_patterns().await?;
+
         let snapshot = self.one.account.rescan().await?;
         let state: Arc<AccountState> = self.one.account.state().await?.into();
         let source = Arc::clone(&self.source);
@@ -35,9 +38,10 @@ impl AccountRestore<'_> {
         let mut mailboxes =
             blocking(self.context, move || missing::find(&source, &compared, &snapshot, &options)).await?;
 
-        for pattern in missing::unused_patterns(&self.source.snapshot, self.options) {
-            self.report.problems.push(format!("the backup has no mailbox {pattern}"));
-        }
+        let below = mailboxes.extract_if(.., |missing| !self.options.selects(&missing.saved_name));
+        let left_out: Vec<_> =
+            below.filter(|missing| !missing.is_empty()).map(|missing| missing.saved_name).collect();
+        self.report.notes.extend(subfolder_notes(self.options, left_out.iter().map(MailboxName::as_str)));
         self.report.elsewhere = mailboxes.iter().map(|missing| missing.elsewhere).sum();
         mailboxes.retain(|missing| !missing.is_empty());
         let scripts = self.missing_scripts()?;
@@ -179,7 +183,7 @@ impl AccountRestore<'_> {
         let system = message.flags.iter().filter(|flag| *flag != SystemFlag::Deleted).map(Flag::System);
         let keywords = message.keywords.as_deref().unwrap_or_default().iter().cloned().map(Flag::Keyword);
         ImportedMessage {
-            entry: unused_entry(message.entry, self.options.into.as_deref().unwrap_or_default(), state),
+            entry: state.returning_entry(message.entry, self.options.into.as_deref().unwrap_or_default()),
             body,
             flags: system.chain(keywords).collect(),
             internal_date: message.internal_date,
@@ -213,18 +217,5 @@ impl AccountRestore<'_> {
 
         self.report.scripts.push(script.name.clone());
         Ok(())
-    }
-}
-
-/// Has the form of an imported entry, which several sites may append (R-ID5).
-fn unused_entry(original: EntryId, parent: &str, state: &AccountState) -> EntryId {
-    let mut hash = ContentId::of(&[original.as_bytes(), parent.as_bytes()].concat());
-    loop {
-        let random = u64::from_le_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default());
-        let entry = EntryId::new(Dot::unpack(1), random);
-        if !state.has_entry(entry) {
-            return entry;
-        }
-        hash = ContentId::of(hash.as_bytes());
     }
 }

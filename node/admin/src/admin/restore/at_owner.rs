@@ -120,10 +120,24 @@ impl RestoreAccount {
         account.finish_adoption().await?;
 
         let one = OpenAccount { record, account, services: Arc::clone(services) };
+        if let Some(parent) = self.options.parent()? {
+            one.require_own(&parent)?;
+        }
+
         let busy = |_| AdminError::try_again("another restore or sync of this account is running");
         let _exclusive = one.account.importing.try_lock().map_err(busy)?;
         let report = source.describe(one.name());
-        AccountRestore { context, options: &self.options, one: &one, source, report }.run().await
+        let mut report =
+            AccountRestore { context, options: &self.options, one: &one, source, report }.run().await?;
+
+        if report.whole && backup.generation < one.account.generation() && context.running.config.acl.enabled
+        {
+            report.notes.push(
+                "the deletion has ended what others shared with this user: they have to share it again"
+                    .into(),
+            );
+        }
+        Ok(report)
     }
 
     async fn unopened(&self, context: &AdminContext, user: &UserRecord) -> Result<Arc<Account>, AdminError> {

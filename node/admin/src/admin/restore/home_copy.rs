@@ -8,6 +8,7 @@ use dsync::report::MailboxDisposition;
 use dsync::run::SyncJob;
 
 use super::at_owner::RestoreAccount;
+use super::remainder::subfolder_notes;
 use super::report::{AccountRestored, RestoreReport};
 use super::{Restore, RestoreOptions};
 use crate::admin::sync::{self, SyncAccount};
@@ -82,6 +83,8 @@ pub(super) async fn restore(
         elsewhere: synced.elsewhere,
         ..AccountRestored::default()
     };
+    let left_out = synced.mailboxes.iter().filter(|mailbox| mailbox.state == MailboxDisposition::LeftOut);
+    report.notes = subfolder_notes(options, left_out.map(|mailbox| mailbox.name.as_str()));
     for mailbox in synced.mailboxes {
         report.problems.extend(mailbox.troubles.iter().map(|trouble| format!("{}: {trouble}", mailbox.name)));
         report.mailboxes += u64::from(mailbox.state == MailboxDisposition::New);

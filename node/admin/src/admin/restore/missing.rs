@@ -2,18 +2,16 @@
 //!
 //! A message is looked for by its entry, then by its content in its own mailbox, and last by its content anywhere.
 //! Below `--into`, only the second counts.
-//!
-//! Invariant: a local message stands for at most one of the backup, so a removed copy is missing even if another remains.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use account::{MailboxView, Snapshot};
+use dsync::unmatched::{Search, Unmatched};
 use model::{AccountState, ContentId, EntryId, MailboxId, MailboxName, Uid, wildcard};
 
 use super::RestoreOptions;
 use super::source::Source;
-use crate::admin::{AdminError, ErrorKind};
+use crate::admin::AdminError;
 
 /// A mailbox of the backup, and what the account lacks of it.
 pub(super) struct MissingMail {
@@ -37,12 +35,20 @@ impl RestoreOptions {
     pub(super) fn selects(&self, name: &MailboxName) -> bool {
         self.mailbox.is_empty() || self.mailbox.iter().any(|pattern| matches(pattern, name))
     }
+
+    /// The selected mailbox that this one is below, if it is not selected itself.
+    pub(super) fn selected_parent(&self, name: &str) -> Option<String> {
+        let is_selected = |name: &str| MailboxName::new(name).is_ok_and(|name| self.selects(&name));
+        let mut parents = name.match_indices('/').map(|(end, _)| &name[..end]);
+        parents.find(|parent| !is_selected(name) && is_selected(parent)).map(str::to_owned)
+    }
 }
 
-fn matches(pattern: &str, name: &MailboxName) -> bool {
+pub(super) fn matches(pattern: &str, name: &MailboxName) -> bool {
     wildcard::matches(pattern, name.as_str()) || MailboxName::new(pattern).is_ok_and(|named| named == *name)
 }
 
+/// The result includes the mailboxes below the selected ones, so that they can be pointed out.
 pub(super) fn find(
     source: &Source,
     state: &AccountState,
@@ -50,11 +56,6 @@ pub(super) fn find(
     options: &RestoreOptions,
 ) -> Result<Vec<MissingMail>, AdminError> {
     let saved = &source.snapshot.mailboxes;
-    if !options.mailbox.is_empty() && !saved.views().any(|(name, _)| options.selects(name)) {
-        let message = format!("the backup has no mailbox {}", options.mailbox.join(" or "));
-        return Err(AdminError::new(ErrorKind::NotFound, message));
-    }
-
     let parent = options.parent()?;
     let is_in_place = parent.is_none();
     let mut mailboxes = Vec::new();
@@ -86,48 +87,35 @@ pub(super) fn find(
         mailboxes.push(missing);
     }
 
-    let mut unmatched = Unmatched::of(state, |entry| !is_in_place || source.state.place_of(entry).is_none());
+    let mut unmatched =
+        unmatched_entries(state, |entry| !is_in_place || source.state.place_of(entry).is_none());
     for MissingMail { messages, local, .. } in &mut mailboxes {
-        messages.retain(|(_, content)| !unmatched.take(content, |mailbox| Some(mailbox) == *local));
+        if let Some(local) = *local {
+            messages.retain(|(_, content)| !unmatched.take(content, Search::In(local)));
+        }
     }
 
-    mailboxes.retain(|missing| options.selects(&missing.saved_name));
+    mailboxes.retain(|missing| {
+        options.selects(&missing.saved_name) || options.selected_parent(missing.saved_name.as_str()).is_some()
+    });
+    // The selected mailboxes have the first choice of the remaining messages.
+    mailboxes.sort_by_key(|missing| !options.selects(&missing.saved_name));
     if is_in_place {
         for MissingMail { messages, elsewhere, .. } in &mut mailboxes {
-            *elsewhere +=
-                messages.extract_if(.., |(_, content)| unmatched.take(content, |_| true)).count() as u64;
+            *elsewhere += messages
+                .extract_if(.., |(_, content)| unmatched.take(content, Search::Everywhere))
+                .count() as u64;
         }
     }
     Ok(mailboxes)
 }
 
-/// The mailboxes of the local messages that stand for none of the backup yet.
-struct Unmatched(HashMap<ContentId, Vec<MailboxId>>);
-
-impl Unmatched {
-    fn of(state: &AccountState, counts: impl Fn(EntryId) -> bool) -> Self {
-        let mut holders: HashMap<_, Vec<_>> = HashMap::new();
-        for (entry, known) in state.entries().filter(|(entry, _)| counts(*entry)) {
-            if let Some(place) = state.place_of(entry) {
-                holders.entry(known.header().content).or_default().push(place.mailbox);
-            }
+fn unmatched_entries(state: &AccountState, counts: impl Fn(EntryId) -> bool) -> Unmatched<ContentId> {
+    let mut unmatched = Unmatched::default();
+    for (entry, known) in state.entries().filter(|(entry, _)| counts(*entry)) {
+        if let Some(place) = state.place_of(entry) {
+            unmatched.add(known.header().content, place.mailbox);
         }
-        Self(holders)
     }
-
-    fn take(&mut self, content: &ContentId, is_searched: impl Fn(MailboxId) -> bool) -> bool {
-        let Some(holders) = self.0.get_mut(content) else { return false };
-        let Some(at) = holders.iter().position(|mailbox| is_searched(*mailbox)) else { return false };
-        holders.swap_remove(at);
-        true
-    }
-}
-
-/// The patterns of `--mailbox` that select nothing.
-pub(super) fn unused_patterns<'a>(saved: &Snapshot, options: &'a RestoreOptions) -> Vec<&'a String> {
-    options
-        .mailbox
-        .iter()
-        .filter(|pattern| !saved.mailboxes.views().any(|(name, _)| matches(pattern, name)))
-        .collect()
+    unmatched
 }

@@ -12,6 +12,7 @@ pub mod at_owner;
 mod home_copy;
 mod missing;
 mod refill;
+mod remainder;
 pub mod report;
 pub mod selection;
 pub mod source;
@@ -165,7 +166,11 @@ impl Restore {
         if let Some(user) = &self.user {
             let name = services.auth.name(user).ok_or_else(|| AdminError::no_user(user))?;
             let found = services.auth.lookup(user).await.map_err(AdminError::try_again)?;
-            wanted = Some(selector.entry_of(&name, found.as_ref())?);
+            let entry = selector.entry_of(&name, found.as_ref())?;
+            if found.is_none() {
+                check_needs_no_user(context, &entry).await?;
+            }
+            wanted = Some(entry);
         }
         let plan = source::blocking(context, move || selector.plan(wanted)).await?;
         report.problems = plan.problems;
@@ -229,4 +234,25 @@ impl Restore {
         }
         Ok(())
     }
+}
+
+/// An account with a uid of its own needs the home that comes with its user, because it cannot create one.
+async fn check_needs_no_user(context: &AdminContext, entry: &Entry) -> Result<(), AdminError> {
+    let services = &context.running.services;
+    if entry.stored().is_some()
+        || services.auth.lookup(entry.user().as_str()).await.is_ok_and(|user| user.is_some())
+    {
+        return Ok(());
+    }
+
+    let owners = Arc::clone(&services.directory.owners);
+    let account = entry.record.id();
+    if services.threads.run_command(move || owners.of_account(account)).await??.is_some() {
+        let why = format!(
+            "{} had a uid of its own: create the user and the home first, and then restore",
+            entry.user()
+        );
+        return Err(AdminError::new(ErrorKind::NoUser, why));
+    }
+    Ok(())
 }

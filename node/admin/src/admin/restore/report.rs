@@ -42,6 +42,9 @@ pub struct AccountRestored {
     pub scripts: Vec<String>,
     /// What could not be restored.
     pub problems: Vec<String>,
+    /// What else the backup has that the operator may want.
+    #[serde(default)]
+    pub notes: Vec<String>,
 }
 
 impl RestoreReport {

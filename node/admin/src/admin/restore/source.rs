@@ -17,6 +17,7 @@ pub(super) const BATCH_MESSAGES: usize = 1000;
 const BATCH_BYTES: u64 = 16 << 20;
 
 pub(super) struct Source {
+    pub(super) account: AccountKey,
     pub(super) summary: Summary,
     pub(super) state: Arc<AccountState>,
     /// The state in the account's last backup, which tells what clients may have seen.
@@ -92,7 +93,17 @@ impl Source {
             let snapshot = account::inspect::saved::snapshot(&state);
             let bodies = Mutex::new(repository.bodies(account)?);
             let guids = guids.into();
-            Ok(Arc::new(Self { summary, state, newest, snapshot, guids, listed: saved, problems, bodies }))
+            Ok(Arc::new(Self {
+                account,
+                summary,
+                state,
+                newest,
+                snapshot,
+                guids,
+                listed: saved,
+                problems,
+                bodies,
+            }))
         })
         .await
     }

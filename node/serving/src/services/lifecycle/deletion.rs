@@ -51,28 +51,6 @@ impl Services {
         }
     }
 
-    /// If `name` has no user, the user who reaches its account now. A user database that fails shows nobody.
-    pub async fn heir_of(&self, name: &str, entry: &Entry) -> Option<UserName> {
-        if entry.stored().is_none()
-            || entry.is_deletion_pending()
-            || self.auth.lookup(name).await.ok()?.is_some()
-        {
-            return None;
-        }
-
-        let listed = self.auth.users().await.unwrap_or_default();
-        let mut names: Vec<_> = listed.into_iter().map(|listed| listed.user).collect();
-        names.retain(|name| self.directory.catalog.read().named(name).stored().is_none());
-        for name in [entry.user()].into_iter().chain(&names) {
-            if let Ok(Some(user)) = self.auth.lookup(name.as_str()).await
-                && user.account == entry.record.key
-            {
-                return Some(user.user);
-            }
-        }
-        None
-    }
-
     /// Records `order`, and carries out the pending deletions of an account that this node owns.
     pub async fn remove_account(
         &self,

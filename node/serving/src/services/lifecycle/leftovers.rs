@@ -1,8 +1,10 @@
-//! Watches what deletions have left outside any account: expires what may go, and notes the rest for the verdict.
+//! Watches what deletions and renames have left behind: expires what may go, and notes the rest for the verdict.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
+
+use auth::UserName;
 
 use super::{AccountAdminError, on_volume};
 use crate::accounts::homes::directory::REFRESH;
@@ -18,6 +20,15 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 pub struct Leftovers {
     pub late_transfer: Option<PathBuf>,
     pub unreadable: Option<PathBuf>,
+    pub misplaced: Option<MisplacedHomes>,
+}
+
+/// The homes that lie under a former name.
+#[derive(Clone)]
+pub struct MisplacedHomes {
+    pub count: usize,
+    pub first_user: UserName,
+    pub first_home: PathBuf,
 }
 
 /// Never returns. A deletion changes the catalog last, so empty directories are not polled.
@@ -51,12 +62,21 @@ impl Services {
     async fn note_leftovers(&self) -> Result<usize, AccountAdminError> {
         let transfers = self.list_transfers().await?;
         let remains = self.list_remains().await?;
-        let count = transfers.len() + remains.len();
+        let directory = Arc::clone(&self.directory);
+        let mut misplaced = self.threads.run_background(move || directory.misplaced_accounts()).await?;
+        let count = transfers.len() + remains.len() + misplaced.len();
+
+        misplaced.retain(|entry| self.is_move_overdue(entry));
+        let misplaced = misplaced.first().and_then(|first| {
+            let first_home = self.directory.absolute(&first.stored()?.home);
+            Some(MisplacedHomes { count: misplaced.len(), first_user: first.user().clone(), first_home })
+        });
 
         let late = transfers.into_iter().find(|transfer| transfer.age() > TRANSFER_AGE_MAX);
         *self.lifecycle.leftovers.lock() = Leftovers {
             late_transfer: late.map(|transfer| transfer.directory),
             unreadable: remains.into_iter().find(|one| !one.expires).map(|one| one.directory),
+            misplaced,
         };
         Ok(count)
     }

@@ -119,7 +119,7 @@ impl Services {
         let user = self.user_of(entry).await?;
         let account = self.open_generation(&user, entry.applied).await?;
         if account.deletion_obstacle().await.is_ok_and(|why| why.is_none()) {
-            let order = DeletionOrder { of: entry.record.generation(), cause: DeletionCause::Command };
+            let order = DeletionOrder::new(entry.record.generation(), DeletionCause::Command);
             self.remove_account(user, Some(order)).await?;
         }
         Ok(())
@@ -160,7 +160,7 @@ impl Services {
         }
         self.check_not_moved(account).await?;
 
-        let order = DeletionOrder { of: account.generation(), cause: DeletionCause::MissingHome };
+        let order = DeletionOrder::new(account.generation(), DeletionCause::MissingHome);
         self.remove_account(user.clone(), Some(order)).await?;
         Ok(())
     }

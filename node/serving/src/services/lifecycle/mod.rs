@@ -3,17 +3,22 @@
 //! A command or a peer site only records a deletion or a rename. The account's owner carries it out, in the
 //! background or when the account is next asked for. Each step can be repeated after a crash.
 
+mod bucket_claim;
 mod deletion;
-mod leftovers;
+mod heirs;
+pub mod leftovers;
 pub mod missing_home;
 mod older_home;
 mod rebuild;
+pub mod relocation;
 mod rename;
 mod retention_names;
 mod reused_name;
 pub mod transfer;
+pub mod transit;
+mod unopened_shares;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -40,6 +45,9 @@ pub struct LifecycleState {
     /// True once the homes have been searched for accounts that the catalog lacks.
     is_searched: watch::Sender<bool>,
     renames: Mutex<rename::WatchedRenames>,
+    heirs: tokio::sync::Mutex<Option<heirs::Heirs>>,
+    /// The accounts that serve no client, because they are handed back or taken in again.
+    in_transit: Mutex<HashSet<AccountId>>,
     /// The catalog's changes since the queue of transfers was found empty. `None` while it is not.
     drained: Mutex<Option<watch::Receiver<()>>>,
     /// Why the last attempt at each pending change has failed.
@@ -125,17 +133,25 @@ impl Services {
             return Ok(None);
         }
 
-        for other in self.directory.in_home(&self.homes.home(user)?) {
-            if other.record.key != user.account && !self.is_moving_or_remote(other.record.id()) {
-                self.settle(&other.record.key).await?;
-            }
+        let id = model::user::account_id(&user.account);
+        let home = self.homes.home(user)?;
+        let mut others = self.directory.in_home(&home);
+        // The name's next user has an interim home only for as long as the former user's account is in the way.
+        let is_interim =
+            user.account != user.user && self.directory.default_home(&user.account) == Some(home);
+        let awaited = self.directory.default_home(&user.user).filter(|_| is_interim);
+        others.extend(awaited.iter().flat_map(|home| self.directory.in_home(home)));
+        others
+            .retain(|other| other.record.key != user.account && !self.is_moving_or_remote(other.record.id()));
+        for other in &others {
+            self.settle(&other.record.key).await?;
         }
 
-        let id = model::user::account_id(&user.account);
-        if !self.directory.catalog.read().pending().contains(&id) {
+        if self.directory.catalog.read().pending().contains(&id) {
+            self.settle(&user.account).await?;
+        } else if !is_interim || others.is_empty() {
             return Ok(None);
         }
-        self.settle(&user.account).await?;
         let found = self.auth.lookup_or_removed(user.user.as_str()).await?;
         Ok(found.filter(|found| found.account == user.account))
     }
@@ -181,6 +197,8 @@ pub async fn run(services: Arc<Services>, locking: Locking, mut ended: watch::Re
         () = retention_names::run(&services) => {}
         () = transfer::run(&services) => {}
         () = leftovers::run(&services) => {}
+        () = unopened_shares::run(&services) => {}
+        () = bucket_claim::run(&services) => {}
         () = missing_home::run(&services) => {}
         _ = ended.wait_for(|ended| *ended) => {}
     }

@@ -15,8 +15,9 @@ use model::user::account_id;
 use replication::AUDIT;
 
 use super::AccountAdminError;
+use super::relocation::HomeMove;
 use crate::accounts::error::AccountError;
-use crate::services::{RENAMED, Services};
+use crate::services::Services;
 use crate::time;
 
 /// For this long after a rename, mail for the old name may still be meant for the renamed user.
@@ -98,35 +99,31 @@ impl Services {
         let named = self.auth.unresolved(entry.record.name()).await?.filter(|named| named.account == *key);
         self.review_interim_mail(&entry.record).await?;
 
-        let directory = Arc::clone(&self.directory);
         let Some(named) = named else {
+            let directory = Arc::clone(&self.directory);
             let copy = move || directory.update_copy(&entry, account.home());
             return Ok(self.threads.run_for_site(copy).await??);
         };
-        let wanted = directory.wanted_home(&named, account.home())?;
-        if directory.relative(&wanted) == directory.relative(account.home()) {
-            return Ok(self.threads.run_for_site(move || directory.confirm_home(&entry, &wanted)).await??);
-        }
-
-        // An account that was opened there for the new name has to leave first.
-        let is_taken = directory.in_home(&wanted).iter().any(|other| other.record.key != *key);
-        if is_taken || self.watched(&entry.record, |watched| watched.refused_home.as_ref() == Some(&wanted)) {
+        let wanted = self.directory.wanted_home(&named, account.home())?;
+        let is_refused =
+            self.watched(&entry.record, |watched| watched.refused_home.as_ref() == Some(&wanted));
+        if is_refused && wanted != account.home() {
             return Ok(());
         }
 
-        let record = entry.record.clone();
-        let closed = Arc::clone(&account);
-        let home = wanted.clone();
-        let work = self.threads.run_to_completion(move || {
-            directory.move_home(&closed, closed.home(), &home)?;
-            directory.confirm_home(&entry, &home)
-        });
-        self.sessions.kick(&account.user, RENAMED);
-        if let Err(error) = self.registry.retire(&account, work).await?? {
-            tracing::error!(user = account.user, to = %wanted.display(), %error, "the home of a renamed account cannot move; it is served from the old one until you move it");
-            self.watched(&record, |watched| watched.refused_home = Some(wanted));
+        if let HomeMove::Failed(error) = self.move_home(&entry, &account, named, wanted.clone()).await? {
+            tracing::error!(user = account.user, to = %wanted.display(), %error, "the home of a renamed account cannot move; it is served from the old one until you run `roost account relocate`");
+            self.watched(&entry.record, |watched| watched.refused_home = Some(wanted));
         }
         Ok(())
+    }
+
+    /// Whether a home that has not followed its rename needs an operator. Until then, the user database may lack the name.
+    pub(super) fn is_move_overdue(&self, entry: &Entry) -> bool {
+        let renames = self.lifecycle.renames.lock();
+        !entry.is_rename_pending()
+            || renames.get(&entry.record.key).is_some_and(|watched| watched.refused_home.is_some())
+            || time::unix_us().saturating_sub(entry.record.named_at_us()) > INTERIM_US
     }
 
     /// Mail for the old name that arrived between the command and the change of the user database is the renamed

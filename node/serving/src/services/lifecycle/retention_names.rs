@@ -12,7 +12,7 @@ pub(super) async fn run(services: &Services) {
     loop {
         for rule in &services.registry.storage().retention {
             for name in rule.users.iter().filter(|name| !name.contains(['*', '?'])) {
-                check(services, name.trim(), rule.keep.0).await;
+                check(services, name.trim(), rule.keep.length).await;
             }
         }
         tokio::time::sleep(CHECK_INTERVAL).await;

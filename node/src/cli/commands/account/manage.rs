@@ -1,22 +1,29 @@
-//! `roost account list|delete|merge|rename` manages whole accounts.
+//! `roost account list|delete|merge|rename|relocate` manages whole accounts.
 
 use clap::Args;
 
 use crate::admin::AdminError;
 use crate::admin::accounts::{AccountEntry, AccountList, ListAccounts};
-use crate::admin::deletion::{AccountDeleted, AccountMerged, DeleteAccount, MergeAccount};
+use crate::admin::deletion::{AccountDeleted, AccountMerged, CheckDeletion, DeleteAccount, MergeAccount};
+use crate::admin::relocation::{AccountRelocated, RelocateAccount};
 use crate::admin::rename::{AccountRenamed, RenameAccount};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
+use crate::cli::per_user::run_for_each;
+use crate::cli::select_users::{SelectedUser, UserPosition, UserSelector, resolve_users};
 use crate::cli::table::table;
+use crate::cli::target::CommandTarget;
 
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
     #[arg(value_name = "USER")]
     pub(super) user: String,
     /// Confirm that the mail should be permanently deleted
-    #[arg(long, required = true)]
+    #[arg(long, required_unless_present = "dry_run")]
     yes: bool,
+    /// Only check that the account can be deleted
+    #[arg(long)]
+    dry_run: bool,
 }
 
 #[derive(Debug, Args)]
@@ -33,6 +40,27 @@ pub(crate) struct RenameArgs {
     pub(super) user: String,
     #[arg(value_name = "NEW_NAME")]
     new_name: String,
+    /// Only check that the account can be renamed
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RelocateArgs {
+    #[command(flatten)]
+    whom: UserSelector,
+    #[arg(required_unless_present_any = ["all", "pattern"], conflicts_with_all = ["all", "pattern"])]
+    user: Option<String>,
+}
+
+impl RelocateArgs {
+    pub(super) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::Chosen {
+            selector: &self.whom,
+            words: self.user.as_slice(),
+            place: UserPosition::First,
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -68,6 +96,11 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, Admi
 }
 
 pub(super) async fn delete(context: &Context, args: DeleteArgs) -> Result<Exit, AdminError> {
+    if args.dry_run {
+        let text = |checked: &AccountDeleted| format!("{}: the account would be deleted\n", checked.user);
+        return context.on_account(&args.user, CheckDeletion, text).await;
+    }
+
     let text = |AccountDeleted { user, pending_sites, reasons, .. }: &AccountDeleted| {
         let mut text = format!("{user}: the account is deleted\n");
         for (site, why) in pending_sites.iter().zip(reasons) {
@@ -92,6 +125,10 @@ pub(super) async fn merge(context: &Context, args: MergeArgs) -> Result<Exit, Ad
 
 pub(super) async fn rename(context: &Context, args: RenameArgs) -> Result<Exit, AdminError> {
     let text = |AccountRenamed { user, new_name: to, pending_sites }: &AccountRenamed| {
+        if args.dry_run {
+            return format!("the account of {user} would belong to {to}\n");
+        }
+
         let mut text =
             format!("the account of {user} now belongs to {to}; make sure that the user database has {to}\n");
         for site in pending_sites {
@@ -101,5 +138,32 @@ pub(super) async fn rename(context: &Context, args: RenameArgs) -> Result<Exit, 
         }
         text
     };
-    context.on_account(&args.user, RenameAccount { new_name: args.new_name }, text).await
+    context
+        .on_account(&args.user, RenameAccount { new_name: args.new_name, dry_run: args.dry_run }, text)
+        .await
+}
+
+pub(super) async fn relocate(context: &Context, args: &RelocateArgs) -> Result<Exit, AdminError> {
+    let directory = &context.running.services.directory;
+    let mut chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
+    if chosen.many && context.forwarded().is_none() {
+        let entry_of = |user: &SelectedUser| directory.catalog.read().entry(user.account());
+        chosen.users.retain(|user| {
+            let entry = entry_of(user);
+            entry.is_rename_pending() || directory.due_home(&entry).is_some()
+        });
+        // An account that waits for another's home comes after that one.
+        chosen.users.sort_by_cached_key(|user| {
+            directory.due_home(&entry_of(user)).is_some_and(|home| !directory.in_home(&home).is_empty())
+        });
+        if chosen.users.is_empty() {
+            return context.respond("no home lies under a former name\n", serde_json::json!({})).await;
+        }
+    }
+
+    let text = |AccountRelocated { from, to, .. }: &AccountRelocated| match from.as_ref().zip(to.as_ref()) {
+        Some((from, to)) => format!("moved from {} to {}\n", from.display(), to.display()),
+        None => "the home is in its place\n".to_owned(),
+    };
+    run_for_each(context, chosen, &RelocateAccount, text).await
 }

@@ -29,8 +29,13 @@ pub(crate) enum AccountCommand {
     /// Rename an account at all sites
     ///
     /// Mail, UIDs and scripts are preserved, and the old name gets an empty account. Rename the user in the
-    /// user database afterwards. All sites must be up.
+    /// user database before or afterwards. The home moves once the database has the new name.
     Rename(manage::RenameArgs),
+    /// Move homes that lie under a former name of their account, at this site
+    ///
+    /// Earlier releases left the default home of a renamed account under its first name. A move ends the user's
+    /// sessions. With -A, the command exits with 0 only if no such home is left.
+    Relocate(manage::RelocateArgs),
     /// Report acknowledged data that an account has lost, and continue without it
     ///
     /// Use this for an account that is offline (durability) because its volume lost data that cannot be
@@ -64,6 +69,7 @@ impl AccountCommand {
             Self::Delete(args) => CommandTarget::FormerUser(&args.user),
             Self::Merge(args) => CommandTarget::User(&args.user),
             Self::Rename(args) => CommandTarget::User(&args.user),
+            Self::Relocate(args) => args.target(),
             Self::AcceptLoss(args) => args.users.target(),
             Self::Restored(users) => users.target(),
         }
@@ -76,6 +82,7 @@ pub(crate) async fn run(context: &Context, command: AccountCommand) -> Result<Ex
         AccountCommand::Delete(args) => manage::delete(context, args).await,
         AccountCommand::Merge(args) => manage::merge(context, args).await,
         AccountCommand::Rename(args) => manage::rename(context, args).await,
+        AccountCommand::Relocate(args) => manage::relocate(context, &args).await,
         AccountCommand::AcceptLoss(args) => recover::accept_loss(context, &args).await,
         AccountCommand::Restored(args) => recover::restored(context, &args).await,
     }

@@ -4,6 +4,7 @@ mod damage;
 mod empty_site;
 mod extract;
 mod live;
+mod remainder;
 mod sites;
 
 use std::collections::BTreeMap;

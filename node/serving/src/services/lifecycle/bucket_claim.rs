@@ -1,0 +1,25 @@
+//! Keeps the site's claim to its objects fresh, so that a snapshot of the volume soon loses it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use objects::{Claim, FOREIGN_CLAIM};
+
+use super::on_volume;
+use crate::services::Services;
+
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Never returns.
+pub(super) async fn run(services: &Services) {
+    let Some(bucket) = &services.registry.storage().bucket else { return std::future::pending().await };
+    loop {
+        let bucket = Arc::clone(bucket);
+        match on_volume(&services.threads, move || bucket.renew_claim()).await {
+            Ok(Claim::Own) => {}
+            Ok(Claim::Foreign { .. }) => tracing::warn!("{FOREIGN_CLAIM}"),
+            Err(error) => tracing::warn!(%error, "cannot renew the claim to the site's objects; will retry"),
+        }
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
+    }
+}

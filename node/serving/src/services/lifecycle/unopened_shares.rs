@@ -1,0 +1,93 @@
+//! Adopts the stores that have ACLs without waiting for their users, so that the index of shares is complete soon after
+//! a switch from another server. With `mail.adopt = "manual"`, `roost adopt` does that.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::time::Duration;
+
+use auth::ListedUser;
+use config::Adoption;
+use model::AccountId;
+use model::user::account_id;
+use nfs_compat::{EntryKind, Fs};
+
+use super::AccountAdminError;
+use crate::accounts::homes::foreign_store::ForeignStore;
+use crate::pool::Urgency;
+use crate::services::Services;
+
+/// Accounts change their owners most often just after a start, so the interval doubles from round to round.
+const INTERVAL_MIN: Duration = Duration::from_secs(5);
+const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
+const MESSAGE_DIRECTORIES: [&str; 4] = ["cur", "new", "tmp", "storage"];
+const DEPTH_MAX: u32 = 16;
+
+/// Never returns.
+pub(super) async fn run(services: &Services) {
+    if services.sharing.prefix.is_none() || services.registry.storage().adoption == Adoption::Manual {
+        return std::future::pending().await;
+    }
+    services.searched_homes().await;
+
+    let mut examined: HashSet<AccountId> = HashSet::new();
+    let mut interval = INTERVAL_MIN;
+    loop {
+        tokio::time::sleep(interval).await;
+        interval = INTERVAL_MAX.min(interval * 2);
+
+        for listed in services.auth.users().await.unwrap_or_default() {
+            let id = account_id(&listed.account);
+            let is_known = examined.contains(&id) || services.directory.catalog.read().get(id).is_some();
+            if is_known || services.is_moving_or_remote(id) {
+                continue;
+            }
+            match Urgency::Bulk.scope(services.adopt_if_sharing(&listed)).await {
+                Ok(()) => drop(examined.insert(id)),
+                Err(error) => {
+                    tracing::debug!(user = listed.user.as_str(), %error, "cannot look for shared mailboxes; will retry")
+                }
+            }
+        }
+    }
+}
+
+impl Services {
+    async fn adopt_if_sharing(&self, listed: &ListedUser) -> Result<(), AccountAdminError> {
+        let Some(user) = self.auth.lookup(listed.user.as_str()).await? else { return Ok(()) };
+        let location = self.homes.location(&user)?;
+        let default = self.registry.default_location().cloned();
+        let fs = self.fs_of(&user);
+        let name = user.user.clone();
+        let is_sharing = self.threads.run_background(move || {
+            Ok::<_, AccountAdminError>(
+                match location.foreign_store(&*fs, default.as_ref(), name.as_str())? {
+                    Some(ForeignStore::InPlace(store)) => has_acl(&*fs, &store.root, DEPTH_MAX)?,
+                    Some(ForeignStore::Mbox(_)) | None => false,
+                },
+            )
+        });
+
+        if is_sharing.await?? {
+            self.open_generation(&user, 0).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Blocking.
+fn has_acl(fs: &dyn Fs, directory: &Path, depth: u32) -> nfs_compat::Result<bool> {
+    for entry in fs.read_dir(directory)? {
+        let path = directory.join(&entry.name);
+        let is_found = if entry.kind == EntryKind::Directory {
+            depth > 0
+                && !MESSAGE_DIRECTORIES.iter().any(|name| entry.name == *name)
+                && has_acl(fs, &path, depth - 1)?
+        } else {
+            entry.name == "dovecot-acl" && fs.metadata(&path)?.length > 0
+        };
+        if is_found {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

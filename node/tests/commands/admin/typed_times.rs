@@ -1,0 +1,45 @@
+//! Times, durations and quota rules as people type them.
+
+use crate::fixtures::node::{ADA, CliOutput, Node};
+
+fn check_config(node: &Node) -> CliOutput {
+    node.roost(&["config", "check", node.path("roost.toml").to_str().unwrap()])
+}
+
+#[test]
+fn minutes_that_may_mean_months_are_reported_by_the_check_the_start_and_the_verdict() {
+    let node = Node::prepare().with_sections("[[retention]]\nkeep = \"6m\"\n").started();
+    let checked = check_config(&node);
+    assert_eq!(checked.code, 0);
+
+    for text in [checked.stdout + &checked.stderr, node.log(), node.roost(&["check"]).stdout] {
+        assert!(text.contains("keeps mail for 6 minutes"), "{text}");
+    }
+    assert!(node.roost(&["restore", ADA, "--at", "3M"]).stderr.contains("3 minutes"));
+}
+
+#[test]
+fn undo_takes_the_time_that_activity_prints() {
+    let node = Node::start();
+    node.deliver_to(ADA, "one");
+    node.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
+
+    let activity = node.roost(&["activity", ADA]).ok();
+    let printed =
+        activity.lines().filter_map(|line| line.get(..19)).filter(|time| time.starts_with("20")).min();
+    for time in ["2026-12-31T09:30Z", "2026-12-31 09:30 +0100", "1h30m", "2h ago", "yesterday"] {
+        node.roost(&["undo", ADA, "--since", time, "--dry-run"]).ok();
+    }
+    node.roost(&["undo", ADA, "--since", printed.expect(&activity)]).ok();
+    assert_eq!(node.inbox_subjects(ADA), ["one"]);
+}
+
+#[test]
+fn the_check_names_a_line_whose_quota_rule_is_invalid() {
+    let node = Node::prepare();
+    node.set_users(format!("{ADA}:{{PLAIN}}x::::::userdb_quota_rule=*:storage=1.5G\n"));
+
+    let checked = check_config(&node);
+    let text = checked.stdout + &checked.stderr;
+    assert!(text.contains("1.5G"), "{text}");
+}

@@ -22,10 +22,10 @@ use super::site::{PATIENCE, SITE_NAMES, SITES, Site, SiteId, create_empty, other
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// What `roost export --retained` gives for each account of a site.
-struct Exports(BTreeMap<String, BTreeSet<MessageId>>);
+pub(super) struct Exports(BTreeMap<String, BTreeSet<MessageId>>);
 
 impl Exports {
-    fn contains(&self, message: MessageId) -> bool {
+    pub(super) fn contains(&self, message: MessageId) -> bool {
         self.0.values().any(|messages| messages.contains(&message))
     }
 }
@@ -103,6 +103,7 @@ impl Run {
             let health: Value = serde_json::from_slice(&output.stdout)?;
             if !output.status.success() && !reports_only_kept_accounts(&health) {
                 retry_parked(site)?;
+                follow_advice(site, &health)?;
 
                 let problems = health["problems"].as_array().into_iter().flatten();
                 let reasons: Vec<_> = problems.filter_map(|problem| problem["reason"].as_str()).collect();
@@ -144,7 +145,7 @@ impl Run {
         self.sites.iter().map(|site| self.export_all(site)).collect()
     }
 
-    fn export_all(&self, site: &Site) -> Result<Exports> {
+    pub(super) fn export_all(&self, site: &Site) -> Result<Exports> {
         let listed = list_accounts(site)?;
         let mut users = listed.clone();
         let people = self.model().people.clone();
@@ -207,6 +208,19 @@ fn reports_only_kept_accounts(health: &Value) -> bool {
     health["problems"].as_array().is_some_and(|problems| problems.iter().all(is_about_kept))
 }
 
+/// Runs the commands that the manual leaves to the operator after a rename and after a restore, if the verdict names them.
+fn follow_advice(site: &Site, health: &Value) -> Result<()> {
+    let problems = health["problems"].as_array().into_iter().flatten();
+    let steps: String = problems.filter_map(|problem| problem["next_step"].as_str()).collect();
+    for command in ["account relocate -A", "objects claim --yes"] {
+        if steps.contains(command) {
+            site.note(&format!("roost {command}"));
+            site.attempt(command)?;
+        }
+    }
+    Ok(())
+}
+
 /// Each node's view of the peer site. Empty if the site does not answer.
 fn links_of(site: &Site) -> Vec<Value> {
     let status = site.query("replication status").unwrap_or_default();
@@ -227,7 +241,7 @@ fn retry_parked(site: &Site) -> Result<()> {
     Ok(())
 }
 
-fn list_accounts(site: &Site) -> Result<BTreeSet<String>> {
+pub(super) fn list_accounts(site: &Site) -> Result<BTreeSet<String>> {
     let listed = site.query("account list")?;
     let users = listed.as_array().into_iter().flatten().filter_map(|account| account["user"].as_str());
     Ok(users.filter(|user| *user != IDLE_USER).map(str::to_owned).collect())

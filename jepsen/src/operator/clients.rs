@@ -23,6 +23,8 @@ use crate::external::equals_ignoring_trace;
 use crate::rng::SeedRng;
 
 pub(super) const FOLDER: &str = "Projects";
+/// Each line of a message has its number after this.
+pub(super) const TEXT_PREFIX: &str = "This is message ";
 const THINK_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
@@ -324,7 +326,7 @@ fn create_folder(imap: &mut Imap) -> Result<()> {
 }
 
 pub(super) fn text(message: MessageId) -> String {
-    let body = format!("This is message {message}.\r\n").repeat(1 + message % 40);
+    let body = format!("{TEXT_PREFIX}{message}.\r\n").repeat(1 + message % 40);
     format!("Message-ID: <{message}@example.com>\r\nSubject: {message}\r\n\r\n{body}")
 }
 

@@ -7,6 +7,7 @@
 //! - `held`: held mail can be exported at each site.
 //! - `verdict`: when `roost check` says that all is well on a quiet system, the other site has everything.
 //! - `restored`: a restore or an undo gives each mailbox exactly the messages that it had.
+//! - `space`: removed mail leaves the volumes and the bucket.
 //! - `uids`: after a [`disaster`], mail has its old UIDs, and none that a client has seen is used again.
 //!
 //! The seed determines the configuration and the operator's choices, but not what the clients do in between.
@@ -22,6 +23,7 @@ mod names;
 mod run;
 mod settings;
 mod site;
+mod space;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
@@ -118,6 +120,7 @@ fn operate(seed: u64, options: &Options, dir: &Path, journal: Journal) -> Result
     if options.disaster {
         disaster::strike_and_recover(&mut run)?;
     }
+    space::check(&mut run)?;
     for site in &mut run.sites {
         site.check_processes()?;
     }

@@ -14,8 +14,9 @@ pub(super) type PersonId = usize;
 /// An index into [`Model::messages`].
 pub(super) type MessageId = usize;
 
+/// Most names are in one domain, and leave it out.
 pub(super) fn address(name: &str) -> String {
-    format!("{name}@example.org")
+    if name.contains('@') { name.to_owned() } else { format!("{name}@example.org") }
 }
 
 pub(super) fn password(person: PersonId) -> String {
@@ -56,6 +57,11 @@ pub(super) struct Person {
 impl Person {
     pub(super) fn address(&self) -> String {
         address(&self.name)
+    }
+
+    /// The domain, if the person has one of their own.
+    pub(super) fn own_domain(&self) -> Option<&str> {
+        self.name.split_once('@').map(|(_, domain)| domain)
     }
 
     pub(super) fn is_user_at(&self, site: SiteId) -> bool {

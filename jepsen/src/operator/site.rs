@@ -25,6 +25,7 @@ use super::journal::Journal;
 use super::settings::{OBJECTS, SiteSettings};
 use crate::external::{ProgramOutput, run_with};
 use crate::server::roost_binary;
+use crate::site::node::faketime;
 
 /// How long a command, a client or a verdict may keep the operator waiting.
 pub(super) const PATIENCE: Duration = Duration::from_secs(90);
@@ -69,6 +70,8 @@ pub(super) struct Site {
     pub(super) backup_port: Option<u16>,
     /// Whether all accounts have been saved to the current destination.
     pub(super) has_backup: bool,
+    /// How far the clock is ahead from the next start on.
+    pub(super) clock_ahead_s: u32,
     journal: Journal,
 }
 
@@ -107,6 +110,7 @@ impl Site {
             bucket,
             backup_port: None,
             has_backup: false,
+            clock_ahead_s: 0,
             journal,
         };
         site.empty_volumes()?;
@@ -209,6 +213,17 @@ impl Site {
         )
     }
 
+    fn server_command(&self) -> Result<Command> {
+        let mut command = Command::new(roost_binary()?);
+        if let Some(library) = faketime().filter(|_| self.clock_ahead_s > 0) {
+            command.env("LD_PRELOAD", library);
+            command
+                .env("FAKETIME", format!("+{}", self.clock_ahead_s))
+                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        }
+        Ok(command)
+    }
+
     /// Starts the nodes that are down, and waits for them.
     pub(super) fn start(&mut self) -> Result<()> {
         self.note("start");
@@ -216,8 +231,7 @@ impl Site {
             if self.nodes[node].process.is_none() {
                 let config = self.node_file(node, "toml");
                 fs::write(&config, self.config(node))?;
-                let process =
-                    serve(&mut Command::new(roost_binary()?), &config, &self.node_file(node, "log"))?;
+                let process = serve(&mut self.server_command()?, &config, &self.node_file(node, "log"))?;
                 self.nodes[node].process = Some(process);
             }
         }

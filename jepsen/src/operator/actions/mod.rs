@@ -7,6 +7,7 @@
 mod access;
 mod backups;
 mod holds;
+mod homes;
 mod outages;
 mod recovery;
 mod storage;
@@ -52,6 +53,16 @@ pub(super) const ACTIONS: &[Action] = &[
     Action { name: "delete", weight: 5, when: When::Always, take: users::delete },
     Action { name: "delete-home", weight: 1, when: When::Connected, take: users::delete_with_home },
     Action { name: "merge", weight: 1, when: When::Always, take: users::merge },
+    Action { name: "add-domain", weight: 3, when: When::Always, take: users::add_domain },
+    Action { name: "rename-domain", weight: 6, when: When::Connected, take: users::rename_domain },
+    Action { name: "delete-domain", weight: 3, when: When::Connected, take: users::delete_domain },
+    Action {
+        name: "remove-directories",
+        weight: 5,
+        when: When::Connected,
+        take: homes::remove_old_directories,
+    },
+    Action { name: "hand-back", weight: 3, when: When::Connected, take: homes::hand_back_and_adopt },
     Action { name: "app-password", weight: 2, when: When::Always, take: access::add_app_password },
     Action { name: "share", weight: 2, when: When::Always, take: access::share },
     Action { name: "hold", weight: 3, when: When::Always, take: holds::set },
@@ -65,6 +76,7 @@ pub(super) const ACTIONS: &[Action] = &[
     Action { name: "back-up", weight: 4, when: When::Connected, take: recovery::back_up },
     Action { name: "restore-site", weight: 4, when: When::Connected, take: recovery::restore_site },
     Action { name: "reset-site", weight: 2, when: When::Connected, take: recovery::reset_site },
+    Action { name: "reset-and-delete", weight: 2, when: When::Connected, take: recovery::delete_while_lost },
     Action { name: "restore-folder", weight: 1, when: When::Connected, take: backups::restore_folder },
     Action { name: "repair-home", weight: 1, when: When::Connected, take: recovery::repair_home },
     Action { name: "backup-create", weight: 5, when: When::Connected, take: backups::create },

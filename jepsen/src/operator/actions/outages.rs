@@ -34,6 +34,11 @@ pub(super) fn stop_site(run: &mut Run) -> Result<Step> {
     run.wait_for_pending_site()?;
 
     let site = run.pick_running_site();
+    stop(run, site)?;
+    Ok(Step::Taken)
+}
+
+pub(super) fn stop(run: &mut Run, site: SiteId) -> Result<()> {
     run.sites[site].stop()?;
     run.outage = Some(Outage::Stopped(site));
 
@@ -41,7 +46,7 @@ pub(super) fn stop_site(run: &mut Run) -> Result<Step> {
     if survivor.settings.is_standby {
         survivor.roost(&format!("replication promote {}", survivor.name()))?;
     }
-    Ok(Step::Taken)
+    Ok(())
 }
 
 pub(in crate::operator) fn end_outage(run: &mut Run) -> Result<Step> {

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::Step;
+use super::{Step, outages, users};
 use crate::operator::clients::Task;
 use crate::operator::run::{Run, Target};
 use crate::operator::site::{SITE_NAMES, Site, SiteId, create_empty, other};
@@ -63,6 +63,21 @@ pub(super) fn reset_site(run: &mut Run) -> Result<Step> {
 
     let id = run.pick_running_site();
     empty_site(run, id)?;
+    refill(run, id)
+}
+
+/// A site loses its volumes and keeps its bucket. Before it is back, a user is deleted and the name is given out again.
+pub(super) fn delete_while_lost(run: &mut Run) -> Result<Step> {
+    run.audit_and_pause()?;
+    let id = run.pick_running_site();
+    outages::stop(run, id)?;
+    run.sites[id].note("empty the volumes");
+    run.sites[id].empty_volumes()?;
+    run.clients.resume();
+
+    users::delete(run)?;
+    users::recreate(run)?;
+    outages::end_outage(run)?;
     refill(run, id)
 }
 

@@ -19,6 +19,11 @@ pub(super) fn add(run: &mut Run) -> Result<Step> {
     add_person(run, name, None)
 }
 
+pub(super) fn add_domain(run: &mut Run) -> Result<Step> {
+    let name = format!("info@{}.example", run.names.fresh());
+    add_person(run, name, None)
+}
+
 /// Gives a freed name to a new person.
 pub(super) fn recreate(run: &mut Run) -> Result<Step> {
     match run.names.reuse(|free| free.leftover != Leftover::MailOfRenamedUser) {
@@ -86,17 +91,40 @@ pub(super) fn rename(run: &mut Run) -> Result<Step> {
     }
 
     let command = format!("account rename {} {}", person.address(), address(&name));
+    rename_with(run, &Target { person, site }, &command, name, home)
+}
+
+pub(super) fn rename_domain(run: &mut Run) -> Result<Step> {
+    let Some(target) = run.pick_target(|person| !person.has_left && person.own_domain().is_some()) else {
+        return Ok(Step::NotApplicable);
+    };
+
+    let domain = format!("{}.example", run.names.fresh());
+    let name = format!("info@{domain}");
+    let home = home_for(run, &name);
+    let command = format!("domain rename {} {domain}", target.person.own_domain().unwrap_or_default());
+    run.sites[target.site].roost(&format!("{command} --dry-run"))?;
+    rename_with(run, &target, &command, name, home)
+}
+
+fn rename_with(
+    run: &mut Run,
+    Target { person, site }: &Target,
+    command: &str,
+    name: String,
+    home: Option<String>,
+) -> Result<Step> {
     if run.rng.once_in(2) {
-        rename_user(run, &person, name, home)?;
-        maybe_deliver(run, &person)?;
-        let reply = run.sites[site].roost(&command)?;
-        free_name(run, &person, site, &reply, Leftover::Nothing);
+        rename_user(run, person, name, home)?;
+        maybe_deliver(run, person)?;
+        let reply = run.sites[*site].roost(command)?;
+        free_name(run, person, *site, &reply, Leftover::Nothing);
     } else {
-        let reply = run.sites[site].roost(&command)?;
-        maybe_deliver(run, &person)?;
-        rename_user(run, &person, name, home)?;
+        let reply = run.sites[*site].roost(command)?;
+        maybe_deliver(run, person)?;
+        rename_user(run, person, name, home)?;
         run.model().people[person.id].is_merging = true;
-        free_name(run, &person, site, &reply, Leftover::MailOfRenamedUser);
+        free_name(run, person, *site, &reply, Leftover::MailOfRenamedUser);
     }
 
     run.visit(person.id, &[Task::Read, Task::Deliver])?;
@@ -187,6 +215,19 @@ pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
     delete_at(run, &person, site)
 }
 
+pub(super) fn delete_domain(run: &mut Run) -> Result<Step> {
+    let Some(Target { person, site }) =
+        run.pick_target(|person| !person.is_held && person.own_domain().is_some())
+    else {
+        return Ok(Step::NotApplicable);
+    };
+
+    remove_user(run, &person)?;
+    let command = format!("domain delete {} --yes", person.own_domain().unwrap_or_default());
+    delete_with(run, &person, site, &command, Leftover::Nothing)?;
+    Ok(Step::Taken)
+}
+
 pub(super) fn delete_at(run: &mut Run, person: &Person, site: SiteId) -> Result<Step> {
     if person.has_left || run.rng.once_in(2) {
         remove_user(run, person)?;
@@ -200,8 +241,18 @@ pub(super) fn delete_at(run: &mut Run, person: &Person, site: SiteId) -> Result<
 }
 
 fn delete_account(run: &mut Run, person: &Person, site: SiteId, leftover: Leftover) -> Result<()> {
+    delete_with(run, person, site, &format!("account delete {} --yes", person.address()), leftover)
+}
+
+fn delete_with(
+    run: &mut Run,
+    person: &Person,
+    site: SiteId,
+    command: &str,
+    leftover: Leftover,
+) -> Result<()> {
     run.model().begin_deletion(person.id, site);
-    let reply = run.sites[site].roost(&format!("account delete {} --yes", person.address()))?;
+    let reply = run.sites[site].roost(command)?;
     run.model().people[person.id].account = Account::Deleted;
 
     free_name(run, person, site, &reply, leftover);
@@ -211,6 +262,11 @@ fn delete_account(run: &mut Run, person: &Person, site: SiteId, leftover: Leftov
 fn free_name(run: &mut Run, person: &Person, site: SiteId, reply: &Value, leftover: Leftover) {
     let is_pending = reply["pending_sites"].as_array().is_some_and(|sites| !sites.is_empty());
     run.has_pending_site |= is_pending;
+
+    // A domain's command would also reach the accounts that its former users have left.
+    if person.own_domain().is_some() {
+        return;
+    }
 
     // A stopped site must ask its peer before it serves the name.
     let is_stopped = run.outage == Some(Outage::Stopped(other(site)));

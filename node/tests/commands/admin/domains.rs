@@ -56,7 +56,7 @@ fn a_domain_is_deleted_except_for_its_held_accounts() {
 
 #[test]
 fn a_retention_rule_covers_both_spellings_of_its_domain() {
-    let node = start("[[retention]]\nusers = [\"*@büro.example\"]\nkeep = \"6 months\"\n");
+    let node = start("[[retention]]\nusers = [\"*@büro.example\"]\nkeep = \"7y\"\n");
     let user = "ada@xn--bro-hoa.example";
     set_users(&node, &[user]);
     assert!(node.deliver_to(user, "kept").starts_with("250"));

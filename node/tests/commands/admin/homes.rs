@@ -97,16 +97,21 @@ fn the_verdict_names_a_home_that_could_not_move_and_one_command_moves_it() {
 }
 
 #[test]
-fn a_stray_maildir_does_not_hide_an_mdbox() {
-    let mut node = Node::prepare().with_mail("format = \"mdbox\"").started();
-    deliver(&node, "ada", "before");
+fn a_maildir_that_appears_beside_an_adopted_mdbox_gets_no_mail() {
+    let mut node = Node::start();
+    deliver(&node, "grace", "before");
+    let store = node.path("mail/example.org/ada/mdbox");
+    node.roost(&["release", &at("grace"), "--to", "mdbox", store.to_str().unwrap()]).ok();
+    deliver(&node, "ada", "adopted");
+
     node.stop();
     shell(&node, "cd mail/example.org/ada && mkdir -p Maildir/cur Maildir/new Maildir/tmp");
     node.take_ownership("mail");
     node.start_again();
+    deliver(&node, "ada", "after");
 
-    assert_eq!(node.inbox_subjects(ADA), ["before"]);
-    node.roost(&["verify", ADA]).ok();
+    assert_eq!(node.inbox_subjects(ADA), ["before", "adopted", "after"]);
+    assert_eq!(shell(&node, "find mail/example.org/ada/Maildir -type f"), "");
 }
 
 #[test]

@@ -37,16 +37,12 @@ fn the_newest_backup_that_has_a_folder_is_named() {
 
 #[test]
 fn a_copy_of_a_home_is_read_from_the_store_that_has_the_mail() {
-    let mut node = start("format = \"mdbox\"", "");
+    let node = start("", "");
     save(&node, ADA, "one");
-    node.stop();
-    shell(
-        &node,
-        "cp -a mail/example.org/ada copy && mkdir -p copy/Maildir/cur copy/Maildir/new copy/Maildir/tmp",
-    );
-    node.start_again();
+    command(&node, &format!("release ADA --to mdbox {}", node.path("run/copy/mdbox").display())).ok();
+    shell(&node, "cd run/copy && mkdir -p Maildir/cur Maildir/new Maildir/tmp");
     command(&node, "expunge ADA mailbox INBOX all").ok();
 
-    restore(&node, &format!("ADA --from {}", node.path("copy").display()));
+    restore(&node, &format!("ADA --from {}", node.path("run/copy").display()));
     assert_eq!(node.inbox_subjects(ADA), ["one"]);
 }

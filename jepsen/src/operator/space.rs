@@ -1,7 +1,7 @@
 //! Checks that removed mail leaves the volumes and the bucket, once the time for which it is kept has passed.
 //!
 //! The messages are too small for a comparison of sizes, so the files are searched for their texts. That leaves out an
-//! encrypted site.
+//! encrypted site. An mdbox file is not rewritten for so little, so it may stay while it has any mail that is kept.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -37,18 +37,16 @@ pub(super) fn check(run: &mut Run) -> Result<()> {
     for site in run.sites.iter().filter(|site| !site.settings.is_encrypted) {
         site.roost("purge -A")?;
         let kept = run.export_all(site)?;
-        let surplus: Vec<String> = stored(site)?
-            .into_iter()
-            .filter(|id| !kept.contains(*id))
-            .map(|id| run.model().describe(id))
-            .collect();
+        let unused = stored(site)?.into_iter().filter(|file| !file.iter().any(|id| kept.contains(*id)));
+        let surplus: Vec<String> = unused.flatten().map(|id| run.model().describe(id)).collect();
         ensure!(surplus.is_empty(), "space: {} still stores {}", site.name(), surplus.join("; "));
     }
     Ok(())
 }
 
-fn stored(site: &Site) -> Result<BTreeSet<MessageId>> {
-    let mut found = BTreeSet::new();
+/// The messages in each file.
+fn stored(site: &Site) -> Result<Vec<BTreeSet<MessageId>>> {
+    let mut found = Vec::new();
     for volume in ["mail", "alternative"] {
         search(&site.dir.join(volume), &mut found)?;
     }
@@ -59,7 +57,7 @@ fn stored(site: &Site) -> Result<BTreeSet<MessageId>> {
 }
 
 /// Skips the files that are set aside, which have a period of their own, and those that vanish meanwhile.
-fn search(directory: &Path, found: &mut BTreeSet<MessageId>) -> Result<()> {
+fn search(directory: &Path, found: &mut Vec<BTreeSet<MessageId>>) -> Result<()> {
     for entry in fs::read_dir(directory).into_iter().flatten() {
         let path = entry?.path();
         if path.is_dir() && !path.ends_with(".roost/aside") {
@@ -67,7 +65,7 @@ fn search(directory: &Path, found: &mut BTreeSet<MessageId>) -> Result<()> {
         } else if let Ok(content) = fs::read(&path) {
             let content = String::from_utf8_lossy(&content);
             let numbers = content.split(TEXT_PREFIX).skip(1).filter_map(|rest| rest.split_once('.'));
-            found.extend(numbers.filter_map(|(number, _)| number.parse::<MessageId>().ok()));
+            found.push(numbers.filter_map(|(number, _)| number.parse().ok()).collect());
         }
     }
     Ok(())

@@ -84,8 +84,10 @@ pub(super) fn rename(run: &mut Run) -> Result<Step> {
 
     let reused = run.names.reuse(|free| free.leftover == Leftover::Nothing && free.pending_at.is_none());
     let may_move_home = reused.is_none() && person.managed_at.is_none();
+    // A site that is cut off defers a freed name whose home is another account's, and so fails its commands for all.
+    let may_keep_home = reused.is_none() || run.outage != Some(Outage::Cut);
     let name = reused.map_or_else(|| run.names.fresh(), |free| free.name);
-    let home = if run.rng.once_in(3) { person.home.clone() } else { home_for(run, &name) };
+    let home = if run.rng.once_in(3) && may_keep_home { person.home.clone() } else { home_for(run, &name) };
     if run.rng.once_in(2) && may_move_home {
         move_home(run, &person, home.as_deref())?;
     }

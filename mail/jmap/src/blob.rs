@@ -9,7 +9,8 @@ use account::{MessageView, ReadError, Reader};
 use futures::future::BoxFuture;
 use model::rights::Right;
 use model::{MailboxId, MessageId};
-use nfs_compat::publish::{is_temporary, publish};
+use nfs_compat::publish::publish;
+use store::uploads;
 
 use crate::email::{decoded, leaves, parse_message};
 use crate::standard::{email_id, parse_id};
@@ -17,8 +18,6 @@ use crate::{Account, Error, Files, Host, Result, Work};
 
 /// The depth of messages within messages that an id can reach.
 const LEVELS_MAX: usize = 8;
-const UPLOAD_PREFIX: &str = "upload-";
-const UPLOAD_KEPT: Duration = Duration::from_secs(24 * 3600);
 /// Beyond these limits, a user's oldest uploads go first.
 const UPLOADS_MAX: usize = 1000;
 const LARGEST_UPLOADS_MAX: u64 = 8;
@@ -50,7 +49,7 @@ fn descend(mut content: Vec<u8>, path: &[usize]) -> Option<Vec<u8>> {
 impl Account {
     /// Only the user who made an upload can name it, also in a shared account.
     fn upload_prefix(&self) -> String {
-        format!("{UPLOAD_PREFIX}{}-", &blake3::hash(self.user().as_bytes()).to_hex()[..32])
+        format!("{}{}-", uploads::PREFIX, &blake3::hash(self.user().as_bytes()).to_hex()[..32])
     }
 
     /// Returns `None` if the user has no such blob in this account.
@@ -115,26 +114,17 @@ impl Account {
     }
 }
 
-/// Blocking.
-pub(crate) fn remove_old_uploads(host: &dyn Host) {
-    match remove_uploads(host, UPLOAD_PREFIX, usize::MAX, u64::MAX) {
-        Err(error) if !error.is_not_found() => tracing::warn!(%error, "cannot remove old uploads"),
-        Ok(()) | Err(_) => {}
-    }
-}
-
 /// Of the uploads with this prefix, keeps the newest that are within the limits and have not expired.
 fn remove_uploads(host: &dyn Host, prefix: &str, count_max: usize, bytes_max: u64) -> nfs_compat::Result<()> {
     let Files { fs, directory, .. } = host.files();
-    let expiry = (SystemTime::UNIX_EPOCH + Duration::from_micros(host.now().unix_us)) - UPLOAD_KEPT;
+    let expiry = (SystemTime::UNIX_EPOCH + Duration::from_micros(host.now().unix_us)) - uploads::KEPT_FOR;
 
     let mut uploads = Vec::new();
     for entry in fs.read_dir(&directory)? {
         let name = entry.name.to_string_lossy();
         let path = directory.join(&entry.name);
-        if (name.starts_with(prefix) || is_temporary(&name))
+        if name.starts_with(prefix)
             && let Ok(metadata) = fs.metadata(&path)
-            && (metadata.modified < expiry || !is_temporary(&name))
         {
             uploads.push((std::cmp::Reverse(metadata.modified), metadata.length, path));
         }

@@ -20,4 +20,5 @@ pub mod spool;
 pub mod strays;
 mod text;
 pub mod transform;
+pub mod uploads;
 pub mod volume_io;

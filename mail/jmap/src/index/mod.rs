@@ -134,7 +134,6 @@ impl Index {
         self.emails.reserve(scope.views().map(|view| view.len() as usize).sum());
 
         self.thread_ids.load(&host.files());
-        crate::blob::remove_old_uploads(host);
         scope.views().try_for_each(|view| self.add_all(host, view, view.scan()))
     }
 

@@ -1,4 +1,4 @@
-//! Destroys what is no longer needed: expired messages, the bodies in the hold, and files that were never committed.
+//! Destroys what is no longer needed: expired messages, the bodies in the hold, old uploads, and files that were never committed.
 //!
 //! The hold is swept while it may have something due. All mailboxes are swept once a day, and by an owner whose
 //! predecessor did not end cleanly.
@@ -7,6 +7,7 @@
 
 use std::cell::{Cell, LazyCell};
 use std::collections::HashSet;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use store::format::maildir::named_size;
@@ -138,9 +139,19 @@ impl Owner {
         let epoch = self.setup.fencing.epoch;
         let files = match extent {
             SweepExtent::Hold => format.sweep_hold(before_unix_s, epoch, &is_live)?,
-            SweepExtent::Everything => format.sweep(before_unix_s, epoch, &is_live)?,
+            SweepExtent::Everything => {
+                self.remove_expired_uploads(now);
+                format.sweep(before_unix_s, epoch, &is_live)?
+            }
         };
         Ok(if files == 0 { 0 } else { octets.get() })
+    }
+
+    fn remove_expired_uploads(&self, now: Now) {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now.unix_us);
+        if let Err(error) = store::uploads::remove_expired(&*self.setup.fs, self.setup.home.home(), now) {
+            tracing::warn!(account = %self.setup.account, %error, "cannot remove old uploads; will retry");
+        }
     }
 
     /// Purges the files that messages share. A pass is bounded, so one that frees space is followed by another.

@@ -206,6 +206,25 @@ fn removed_mail_is_destroyed_during_the_rest() {
 }
 
 #[test]
+fn an_upload_expires_although_its_user_makes_no_other() {
+    let mut account = Account::new(StoreKind::Maildir, 0);
+    let directory = Path::new("/mail/ada/.roost/jmap");
+    let fs = Arc::clone(&account.world.fs);
+    fs.create_dir_all(directory).unwrap();
+    let now = SystemTime::UNIX_EPOCH + Duration::from_micros(account.world.now.unix_us);
+    for (name, hours) in [("upload-early", 0), ("upload-late", 48), ("threads", 0)] {
+        drop(fs.create(&directory.join(name)).unwrap());
+        fs.set_modified(&directory.join(name), now + Duration::from_secs(hours * 3600)).unwrap();
+    }
+
+    account.advance(50 * 3600);
+    account.owner.tick(account.world.now);
+    let is_left =
+        ["upload-early", "upload-late", "threads"].map(|name| fs.exists(&directory.join(name)).unwrap());
+    assert_eq!(is_left, [false, true, true]);
+}
+
+#[test]
 fn the_next_owner_sweeps_the_hold_that_a_close_has_left() {
     let mut account = Account::new(StoreKind::Maildir, 0);
     account.expunge(1);

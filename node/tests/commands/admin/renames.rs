@@ -206,3 +206,21 @@ fn a_relative_mail_root_leads_to_the_homes_of_aliases_and_of_renamed_and_departe
     wait_for_mail(&node, "hopper", &["three"]);
     assert!(!node.path("mail/mail").exists());
 }
+
+#[test]
+fn a_standby_finishes_a_merge_although_it_has_missed_an_expunge() {
+    let Pair { a, mut b, _pki } = pair([("", ""), ("standby = true\n", "")]);
+    deliver(&a, "ada", "expunged");
+    deliver(&a, "ada", "merged");
+    deliver(&a, "grace", "own");
+    wait_for_mail(&b, "ada", &["expunged", "merged"]);
+
+    b.stop();
+    a.wait_for_peers(false);
+    a.roost(&["expunge", &at("ada"), "mailbox", "INBOX", "uid", "1"]).ok();
+    a.roost(&["account", "merge", &at("ada"), &at("grace")]).ok();
+    b.start_again();
+
+    eventually("the standby has the merged mail", || (b.inbox_count(&at("grace")) >= 2).then_some(()));
+    eventually("all is well", || (b.roost(&["check"]).code == 0).then_some(()));
+}

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use compat::account_changes::{self, Builds};
+use compat::account_changes::{self, Builds, Homes};
 use compat::{backups, data, interface, jmap, releases};
 use jepsen::server::roost_binary;
 
@@ -103,18 +103,18 @@ macro_rules! beside_a_release {
 }
 
 beside_a_release! {
-    the_last_release_shares_deletions_and_renames_as_a_site: |builds| account_changes::side_by_side(builds, &[1, 1]),
-    the_last_release_shares_deletions_and_renames_as_a_node: |builds| account_changes::side_by_side(builds, &[3]),
-    the_last_release_keeps_deletions_and_renames_after_a_rollback: account_changes::across_rollback,
+    the_last_release_shares_deletions_and_renames_as_a_site: |builds| account_changes::side_by_side(builds, &[1, 1], Homes::Default),
+    the_last_release_shares_deletions_and_renames_as_a_node: |builds| account_changes::side_by_side(builds, &[3], Homes::Default),
+    the_last_release_keeps_deletions_and_renames_after_a_rollback: |builds| account_changes::across_rollback(builds, Homes::Default),
     the_last_release_gets_restored_mail_as_a_site: backups::beside_a_site,
     the_last_release_serves_an_account_that_has_used_jmap: jmap::across_rollback,
 }
 
 // This release has no catalog, no backups and no change log, so the same steps run other code beside it.
 beside_a_release! {
-    release_0_2_0_shares_deletions_and_renames_as_a_site: |builds| account_changes::side_by_side(builds, &[1, 1]),
-    release_0_2_0_shares_deletions_and_renames_as_a_node: |builds| account_changes::side_by_side(builds, &[3]),
-    release_0_2_0_keeps_deletions_and_renames_after_a_rollback: account_changes::across_rollback,
+    release_0_2_0_shares_deletions_and_renames_as_a_site: |builds| account_changes::side_by_side(builds, &[1, 1], Homes::Default),
+    release_0_2_0_shares_deletions_and_renames_as_a_node: |builds| account_changes::side_by_side(builds, &[3], Homes::Default),
+    release_0_2_0_keeps_deletions_and_renames_after_a_rollback: |builds| account_changes::across_rollback(builds, Homes::Named),
     release_0_2_0_gets_restored_mail_as_a_site: backups::beside_a_site,
     release_0_2_0_serves_an_account_that_has_used_jmap: jmap::across_rollback,
     release_0_2_0_is_not_sent_a_rename_twice: account_changes::after_replay,

@@ -56,11 +56,11 @@ fn stored(site: &Site) -> Result<Vec<BTreeSet<MessageId>>> {
     Ok(found)
 }
 
-/// Skips the files that are set aside, which have a period of their own, and those that vanish meanwhile.
+/// Skips uploads and what is set aside, which stay longer, and the files that vanish meanwhile.
 fn search(directory: &Path, found: &mut Vec<BTreeSet<MessageId>>) -> Result<()> {
     for entry in fs::read_dir(directory).into_iter().flatten() {
         let path = entry?.path();
-        if path.is_dir() && !path.ends_with(".roost/aside") {
+        if path.is_dir() && !path.ends_with(".roost/aside") && !path.ends_with(".roost/jmap") {
             search(&path, found)?;
         } else if let Ok(content) = fs::read(&path) {
             let content = String::from_utf8_lossy(&content);

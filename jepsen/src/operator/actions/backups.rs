@@ -58,9 +58,21 @@ pub(super) fn restore_emptied_site(run: &mut Run) -> Result<Step> {
 
     run.audit_and_pause()?;
     recovery::empty_site(run, site)?;
-    run.sites[site].roost("restore -A")?;
+    restore_beside_refill(&run.sites[site])?;
     run.audit()?;
     Ok(Step::Taken)
+}
+
+/// If an account is refilled first, a standby refuses to add the mail that was expunged since the backup.
+fn restore_beside_refill(site: &Site) -> Result<()> {
+    if site.settings.is_standby {
+        site.note("roost restore -A");
+        let output = site.attempt("restore -A")?;
+        if output.status.success() || output.combined_output().contains("a standby adds no mail") {
+            return Ok(());
+        }
+    }
+    site.roost("restore -A").map(drop)
 }
 
 pub(super) fn restore_mail(run: &mut Run) -> Result<Step> {

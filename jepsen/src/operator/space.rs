@@ -15,8 +15,9 @@ use super::run::Run;
 use super::site::Site;
 use crate::site::node::faketime;
 
-/// Longer than removed mail stays, and less than what Roost takes for a wrong clock.
-const LATER_S: u32 = 600;
+/// Each step is longer than removed mail stays. The first purge only releases what a hold had kept. Together they are less
+/// than what Roost takes for a wrong clock.
+const CLOCK_STEPS_S: [u32; 2] = [400, 800];
 
 /// The sites' clocks stay ahead afterwards.
 pub(super) fn check(run: &mut Run) -> Result<()> {
@@ -25,23 +26,30 @@ pub(super) fn check(run: &mut Run) -> Result<()> {
     }
 
     run.audit_and_pause()?;
-    for site in &mut run.sites {
-        site.stop()?;
+    for ahead_s in CLOCK_STEPS_S {
+        purge_later(run, ahead_s)?;
     }
-    for site in &mut run.sites {
-        site.clock_ahead_s = LATER_S;
-        site.start()?;
-    }
-    run.audit_and_pause()?;
 
     for site in run.sites.iter().filter(|site| !site.settings.is_encrypted) {
-        site.roost("purge -A")?;
         let kept = run.export_all(site)?;
         let unused = stored(site)?.into_iter().filter(|file| !file.iter().any(|id| kept.contains(*id)));
         let surplus: Vec<String> = unused.flatten().map(|id| run.model().describe(id)).collect();
         ensure!(surplus.is_empty(), "space: {} still stores {}", site.name(), surplus.join("; "));
     }
     Ok(())
+}
+
+fn purge_later(run: &mut Run, ahead_s: u32) -> Result<()> {
+    for site in &mut run.sites {
+        site.stop()?;
+    }
+    for site in &mut run.sites {
+        site.clock_ahead_s = ahead_s;
+        site.start()?;
+    }
+
+    run.audit_and_pause()?;
+    run.sites.iter().try_for_each(|site| site.roost("purge -A").map(drop))
 }
 
 /// The messages in each file.

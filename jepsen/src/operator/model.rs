@@ -49,6 +49,8 @@ pub(super) struct Person {
     /// Whether mail of another account may still be on its way to this one.
     pub(super) is_merging: bool,
     pub(super) is_held: bool,
+    /// Whether a hold has been released.
+    pub(super) was_held: bool,
     pub(super) app_password: Option<String>,
     /// The people who may read the INBOX.
     pub(super) guests: BTreeSet<PersonId>,
@@ -172,6 +174,7 @@ impl Model {
 
     pub(super) fn release_hold(&mut self, person: PersonId) {
         self.people[person].is_held = false;
+        self.people[person].was_held = true;
         for message in self.mail_of(person) {
             message.is_held = false;
         }

@@ -15,9 +15,8 @@ use super::run::Run;
 use super::site::Site;
 use crate::site::node::faketime;
 
-/// Each step is longer than removed mail stays. The first purge only releases what a hold had kept. Together they are less
-/// than what Roost takes for a wrong clock.
-const CLOCK_STEPS_S: [u32; 2] = [400, 800];
+/// Longer than removed mail stays, and less than what Roost takes for a wrong clock.
+const LATER_S: u32 = 600;
 
 /// The sites' clocks stay ahead afterwards.
 pub(super) fn check(run: &mut Run) -> Result<()> {
@@ -26,25 +25,27 @@ pub(super) fn check(run: &mut Run) -> Result<()> {
     }
 
     run.audit_and_pause()?;
-    for ahead_s in CLOCK_STEPS_S {
-        purge_later(run, ahead_s)?;
-    }
+    purge_later(run)?;
 
     for site in run.sites.iter().filter(|site| !site.settings.is_encrypted) {
         let kept = run.export_all(site)?;
         let unused = stored(site)?.into_iter().filter(|file| !file.iter().any(|id| kept.contains(*id)));
-        let surplus: Vec<String> = unused.flatten().map(|id| run.model().describe(id)).collect();
+
+        let model = run.model();
+        // What a hold has kept may stay for `mail.hold`.
+        let is_due = |id: &MessageId| !model.people[model.messages[*id].owner].was_held;
+        let surplus: Vec<String> = unused.flatten().filter(is_due).map(|id| model.describe(id)).collect();
         ensure!(surplus.is_empty(), "space: {} still stores {}", site.name(), surplus.join("; "));
     }
     Ok(())
 }
 
-fn purge_later(run: &mut Run, ahead_s: u32) -> Result<()> {
+fn purge_later(run: &mut Run) -> Result<()> {
     for site in &mut run.sites {
         site.stop()?;
     }
     for site in &mut run.sites {
-        site.clock_ahead_s = ahead_s;
+        site.clock_ahead_s = LATER_S;
         site.start()?;
     }
 

@@ -81,11 +81,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has less than 5 % free on its {{ $labels.volume }} volume."
       - alert: RoostCertificateExpires
-        expr: roost_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: roost_certificate_renewal_timestamp_seconds < time()
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} needs a new {{ $labels.certificate }} certificate within 14 days."
+          summary: "{{ $labels.instance }} needs a new {{ $labels.certificate }} certificate soon."
       - alert: RoostBackupProblem
         expr: roost_backup_problem == 1
         for: 15m

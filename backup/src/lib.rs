@@ -19,6 +19,7 @@ mod repack;
 mod repository;
 mod runs;
 mod save;
+mod settings;
 #[cfg(test)]
 mod tests;
 

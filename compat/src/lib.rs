@@ -14,6 +14,7 @@ pub mod facts;
 pub mod interface;
 pub mod jmap;
 mod joining;
+pub mod settings;
 
 use std::path::{Path, PathBuf};
 

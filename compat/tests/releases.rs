@@ -108,6 +108,7 @@ beside_a_release! {
     the_last_release_keeps_deletions_and_renames_after_a_rollback: |builds| account_changes::across_rollback(builds, Homes::Default),
     the_last_release_gets_restored_mail_as_a_site: backups::beside_a_site,
     the_last_release_serves_an_account_that_has_used_jmap: jmap::across_rollback,
+    the_last_release_makes_a_site_that_takes_one_copy_of_its_settings: compat::settings::after_upgrade,
 }
 
 // This release has no catalog, no backups and no change log, so the same steps run other code beside it.

@@ -15,6 +15,7 @@ mod file;
 mod listener;
 mod location;
 mod manual;
+mod named;
 mod nearest;
 mod options;
 mod reference;
@@ -27,13 +28,14 @@ mod warnings;
 
 pub use check::{is_host_and_port, is_label};
 pub use duration::MailPeriod;
-pub use file::{ConfigError, load};
+pub use file::{ConfigError, load, parse};
 pub use listener::Listener;
 pub use location::{MailLayout, MailLocation};
 pub use manual::manual_page;
+pub use named::{FileKind, NamedFile};
 pub use options::OWN_UIDS_SETTING;
 pub use options::PAM_SERVICE;
-pub use reference::show;
+pub use reference::{key_names, show};
 pub use scripts::{PersonalScripts, ScriptSource};
 pub use section::Tables;
 pub use sections::{
@@ -48,5 +50,5 @@ pub use value::{
     Adoption, ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability,
     Endpoint, EventKind, FileOwner, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism,
     MissingHome, NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource, ReplicationMode, ScoreType,
-    SearchEngine, Separator, Service, SiteRole, Size, TlsVersion, VirtualPurpose,
+    SearchEngine, Separator, Service, ShownSecret, SiteRole, Size, TlsVersion, VirtualPurpose,
 };

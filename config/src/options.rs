@@ -1,68 +1,21 @@
 //! Converts the `[auth]` section into the options of the `auth` crate.
 
-use std::path::PathBuf;
-
 use auth::passdb::{DatabaseRules, ExternalDriver, ExternalOptions, LookupPurpose, SecretText};
 use auth::variables::Template;
 use auth::{PassdbOptions, PasswdFileOptions, PenaltyOptions, StaticPassdbOptions};
 
-use crate::sections::{Auth, Config, PassdbEntry};
+use crate::sections::{Auth, PassdbEntry};
 use crate::value::{Driver, Mechanism, Plaintext};
 
 /// The PAM service of a passdb that names none.
 pub const PAM_SERVICE: &str = "roost";
 
-impl Config {
-    /// The files with credentials, which may be readable only by root.
-    pub fn secret_files(&self) -> impl Iterator<Item = &PathBuf> {
-        let tokens = self.api.tokens.iter().flat_map(|token| &token.token).filter_map(file_of);
-        let databases = self.auth.passdb.iter().chain(self.auth.userdb.iter());
-        let scripts = databases.filter(|entry| entry.driver == Driver::Lua).flat_map(|entry| &entry.path);
-        self.secret_files_read_once().chain(tokens).chain(scripts).chain(&self.lua.script)
-    }
-
-    /// Those of [`Self::secret_files`] that a node reads only when it starts.
-    pub fn secret_files_read_once(&self) -> impl Iterator<Item = &PathBuf> {
-        let databases = || self.auth.passdb.iter().chain(self.auth.userdb.iter());
-        let urls = databases()
-            .map(|entry| &entry.url)
-            .chain(self.dict.iter().map(|dict| &dict.url))
-            .flatten()
-            .flatten();
-
-        let secrets = databases()
-            .flat_map(|entry| entry.settings.values().chain(&entry.dnpass))
-            .chain(
-                urls.chain(&self.search.url)
-                    .chain(self.events.webhook.iter().flat_map(|hook| &hook.url))
-                    .map(|url| &url.0),
-            )
-            .chain(self.events.webhook.iter().flat_map(|hook| &hook.secret))
-            .chain(&self.mail.objects.access_key)
-            .chain(&self.mail.objects.secret_key)
-            .chain(&self.backup.access_key)
-            .chain(&self.backup.secret_key);
-
-        let files = databases()
-            .map(|entry| &entry.dovecot_file)
-            .chain(self.dict.iter().map(|dict| &dict.dovecot_file));
-        secrets
-            .filter_map(file_of)
-            .chain(files.flatten())
-            .chain(&self.mail.encryption.public_key)
-            .chain(&self.mail.encryption.private_keys)
-    }
-}
-
-fn file_of(secret: &SecretText) -> Option<&PathBuf> {
-    if let SecretText::File(path) = secret { Some(path) } else { None }
-}
-
 /// Tells the drivers for system users that the node can use each user's own home.
 pub const OWN_UIDS_SETTING: &str = "roost_own_uids";
 
 impl crate::Config {
-    /// Builds the options of `auth`. The node stores `decoy_secret` in its state directory.
+    /// Builds the options of `auth`. The node stores `decoy_secret` in its state directory. A static passdb is left out
+    /// unless its password is inline, so the caller reads that first.
     pub fn auth_options(&self, decoy_secret: [u8; 32]) -> auth::Options {
         let mut options = self.auth.options(decoy_secret);
         options.recipient_format = self.lmtp.username_format.as_deref().and_then(Template::of_user);
@@ -203,7 +156,10 @@ fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<Pas
             default_scheme: entry.scheme(),
         })),
         Driver::Static => Some(PassdbOptions::Static(StaticPassdbOptions {
-            password: entry.password.clone().or_else(|| entry.deny.map(|_| "unused".to_owned()))?,
+            password: match &entry.password {
+                Some(password) => password.inline()?.to_owned(),
+                None => entry.deny.map(|_| "unused".to_owned())?,
+            },
             users: entry.users.clone().unwrap_or_default(),
         })),
     }

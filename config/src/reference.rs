@@ -16,6 +16,23 @@ pub fn show(config: &Config, defaults: bool) -> String {
     out
 }
 
+/// The dotted name of every key. An array of tables counts as one key.
+pub fn key_names() -> Vec<String> {
+    fn collect(fields: &[Field], prefix: &str, names: &mut Vec<String>) {
+        for field in fields {
+            let name = format!("{prefix}{}", field.name);
+            match &field.shown {
+                Shown::Table(inner) => collect(inner, &format!("{name}."), names),
+                Shown::Value(_) | Shown::Tables { .. } => names.push(name),
+            }
+        }
+    }
+
+    let mut names = Vec::new();
+    collect(&Config::default().fields(), "", &mut names);
+    names
+}
+
 #[derive(Clone, Copy)]
 struct Style {
     sentences: bool,
@@ -134,7 +151,8 @@ mod tests {
     #[test]
     fn strings_with_quotes_and_controls_survive() {
         let mut config = Config::default();
-        config.metrics.token = Some("a\"b\\c\u{7f}ö\u{1}12345".to_owned());
+        config.metrics.token =
+            Some(crate::ShownSecret(auth::passdb::SecretText::Inline("a\"b\\c\u{7f}ö\u{1}12345".to_owned())));
         let errors = load(&show(&config, false), Path::new("x")).unwrap_err();
         assert_eq!(errors.len(), 1, "only the token's own check complains: {errors:?}");
         assert!(errors[0].message.starts_with("metrics.token"));

@@ -241,6 +241,27 @@ impl Value for SecretText {
     }
 }
 
+/// A secret that `roost config show` prints as it was written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShownSecret(pub SecretText);
+
+impl ShownSecret {
+    /// `None` if it is in a file or a variable.
+    pub fn inline(&self) -> Option<&str> {
+        if let SecretText::Inline(text) = &self.0 { Some(text) } else { None }
+    }
+}
+
+impl Value for ShownSecret {
+    fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
+        SecretText::read(value, base).map(Self)
+    }
+
+    fn toml(&self) -> Option<String> {
+        self.inline().map(quoted).or_else(|| self.0.toml())
+    }
+}
+
 /// The address of a database server. It is a secret if it contains credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseUrl(pub SecretText);

@@ -2,25 +2,34 @@
 //!
 //! Its certificate admits it to the coordination service alone.
 
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, anyhow};
 use axum::http::StatusCode;
 use axum::routing::get;
 use config::Config;
+use locking::peer::AddressSource;
 use locking::{Arbiter, Peers};
 use nfs_compat::{DiskFs, Fs};
 use rpc::tls::NodeTls;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
-use crate::frontend::key_files::KeyFiles;
+use crate::frontend::key_files::{Copies, KeyFiles};
 use crate::frontend::tls;
 use crate::roster::follower;
+use crate::server::reload_socket::{self, ReloadOutcome, ReloadRequest};
 use crate::server::sockets::Sockets;
 use crate::server::{Misconfigured, http, join_site, options, peer_listener};
 
-pub(crate) async fn serve(config: Config, sockets: Sockets, hangup: Signal) -> Result<()> {
+pub(crate) async fn serve(
+    config: Config,
+    config_file: PathBuf,
+    sockets: Sockets,
+    hangup: Signal,
+    reloads: mpsc::Receiver<ReloadRequest>,
+) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let (_end, ended) = watch::channel(false);
@@ -46,7 +55,8 @@ pub(crate) async fn serve(config: Config, sockets: Sockets, hangup: Signal) -> R
 
     let site = peer_listener::site(&tls, &config, handler, tokio::runtime::Handle::current())
         .context("an arbiter needs other members")?;
-    tokio::spawn(follow_site(config.clone(), tls, keys, Arc::clone(&site.peers), hangup));
+    let followed = FollowedSite { config: config.clone(), tls, peers: Arc::clone(&site.peers) };
+    tokio::spawn(followed.follow(config_file, keys, hangup, reloads));
     let options = join_site::locking_options(&config, &fs, 0, Some(site))?;
     let vote = async {
         let started = Arbiter::start(options).await.context("the coordination service cannot start")?;
@@ -67,28 +77,55 @@ pub(crate) async fn serve(config: Config, sockets: Sockets, hangup: Signal) -> R
     outcome
 }
 
-/// Applies new members and certificates. SIGHUP reads the certificate files again.
-async fn follow_site(
-    mut config: Config,
+/// The members and the certificates in use.
+struct FollowedSite {
+    config: Config,
     tls: NodeTls,
-    keys: Arc<KeyFiles>,
     peers: Arc<dyn Peers>,
-    mut hangup: Signal,
-) {
-    loop {
-        tokio::select! {
-            () = follower::next_change(&config, &tls) => {}
-            _ = hangup.recv() => {}
+}
+
+impl FollowedSite {
+    /// Applies what the full nodes tell, and reloads.
+    async fn follow(
+        mut self,
+        file: PathBuf,
+        keys: Arc<KeyFiles>,
+        mut hangup: Signal,
+        mut reloads: mpsc::Receiver<ReloadRequest>,
+    ) {
+        loop {
+            tokio::select! {
+                () = follower::next_change(&self.config, &self.tls) => {
+                    if let Err(error) = self.apply(self.config.clone(), &keys) {
+                        tracing::error!("certificates not reloaded: {error:#}");
+                    }
+                }
+                _ = hangup.recv() => drop(self.reload(&file, &keys, &Copies::default())),
+                Some(request) = reloads.recv() => {
+                    let outcome = self.reload(&file, &keys, &request.handed);
+                    request.answer(outcome).await;
+                }
+            }
+        }
+    }
+
+    fn reload(&mut self, file: &Path, keys: &KeyFiles, handed: &Copies) -> ReloadOutcome {
+        reload_socket::reload_with(file, keys, handed, |new, keys| {
+            let mut config = self.config.clone();
+            config.cluster.member = new.cluster.member;
+            config.cluster.tls = new.cluster.tls;
+            self.apply(config, keys)
+        })
+    }
+
+    fn apply(&mut self, config: Config, keys: &KeyFiles) -> Result<()> {
+        self.config = follower::with_known_members(config);
+        for member in self.config.cluster.member.iter() {
+            self.peers.set_address(member.id, AddressSource::Site, &member.peer);
         }
 
-        config = follower::with_known_members(config);
-        for member in config.cluster.member.iter() {
-            peers.set_address(member.id, &member.peer);
-        }
-        match peer_listener::tls(&config, &DiskFs::new(), &keys) {
-            Ok(renewed) => tls.replace(&renewed),
-            Err(error) => tracing::error!("certificates not reloaded: {error:#}"),
-        }
+        self.tls.replace(&peer_listener::tls(&self.config, &DiskFs::new(), keys)?);
+        Ok(())
     }
 }
 

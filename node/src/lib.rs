@@ -11,5 +11,5 @@ pub mod server;
 #[cfg(feature = "seeded-bugs")]
 use roost_accounts::seeded_bugs;
 pub use roost_accounts::{accounts, budgets, cluster, integrations, pool, sandbox, telemetry, time, volume};
-pub use roost_admin::{admin, context, roster};
+pub use roost_admin::{admin, context, roster, settings};
 pub use roost_serving::{deliverer, delivery, frontend, rebalance, services};

@@ -1,6 +1,6 @@
 //! Prepares the process of a node, an edge or an arbiter: binds the sockets, drops root and enters the sandbox.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -14,45 +14,61 @@ use crate::accounts::homes::owners;
 use crate::budgets::descriptors::{self, FileLimit};
 use crate::edge;
 use crate::frontend::key_files::KeyFiles;
-use crate::server::Misconfigured;
 use crate::server::admin::CommandRunner;
 use crate::server::privileges::{self, RunAs};
 use crate::server::sockets::{self, Sockets};
-use crate::telemetry::activity;
+use crate::server::{Misconfigured, Stop, backup_options, follow_settings, reload_socket};
+use crate::settings::node_file::NodeFile;
+use crate::telemetry::{activity, logging};
 use crate::volume::{claim, startup_check};
 
-/// Runs a node until it is signalled to stop. `watcher` runs on a thread of its own, inside the sandbox.
+/// Whom a full node serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    Everybody,
+    /// Only commands, and it makes no backup. This is for the restore of a lost site.
+    Operator,
+}
+
+/// Runs a node until it is told to stop. `watcher` runs on a thread of its own, inside the sandbox.
 pub fn run(
-    config: Config,
-    config_file: PathBuf,
+    file: NodeFile,
+    audience: Audience,
     watcher: Option<fn()>,
     runner: &'static dyn CommandRunner,
-) -> Result<()> {
+) -> Result<Stop> {
     #[cfg(feature = "seeded-bugs")]
     crate::seeded_bugs::plant()?;
     // Without a handler, SIGHUP would kill a node that is still starting. The handler outlives this runtime.
     drop(hangup_signal(&Builder::new_current_thread().enable_all().build()?)?);
     descriptors::raise_limit();
-    let run_as = privileges::run_as(config.node.run_as.as_deref()).map_err(Misconfigured::of)?;
-
-    if config.is_edge() {
-        let sockets = Sockets::bind(&config, run_as)?;
-        let runtime = confined_runtime(&config, &config_file, &sockets.keys, run_as, watcher)?;
-        return runtime.block_on(edge::serve(config, config_file, sockets, hangup_signal(&runtime)?));
+    let run_as = privileges::run_as(file.own.node.run_as.as_deref()).map_err(Misconfigured::of)?;
+    if !file.own.is_full_node() {
+        return run_without_mail(&file, run_as, watcher).map(|()| Stop::Terminated);
     }
 
-    if !config.is_full_node() {
-        sockets::create_directory(&config.node.state_dir, run_as)?;
-        let sockets = Sockets::bind(&config, run_as)?;
-        let runtime = confined_runtime(&config, &config_file, &sockets.keys, run_as, watcher)?;
-        let _lock = lock_state(&config)?;
-        return runtime.block_on(crate::arbiter::serve(config, sockets, hangup_signal(&runtime)?));
+    let silent = startup_check::log_if_unresponsive(&file.own.mail.root)?;
+    sockets::prepare_directories(&file.own, run_as)?;
+    privileges::as_node(run_as, || startup_check::require_mounted(&file.own))??;
+    follow_settings::take_before_start(&file, run_as).map_err(Misconfigured::of)?;
+
+    let mut config = file.load().map_err(Misconfigured::of_all)?;
+    logging::set_level(config.log.level);
+    if audience == Audience::Operator {
+        config.listen = config::Listen { peer: config.listen.peer, ..config::Listen::default() };
+        config.backup.every = None;
     }
 
-    let silent = startup_check::log_if_unresponsive(&config.mail.root)?;
-    sockets::prepare_directories(&config, run_as)?;
-    crate::server::backup_options::prepare_directory(&config, run_as);
-    let sockets = Sockets::bind(&config, run_as)?;
+    // Root creates no directory that only the site's settings name.
+    if config.backup.to == file.own.backup.to {
+        backup_options::prepare_directory(&config, run_as);
+    } else {
+        privileges::as_node(run_as, || backup_options::prepare_directory(&config, None))?;
+    }
+
+    let config_file = file.path.clone();
+    let keys = file.copy_keys(&config).into();
+    let sockets = Sockets { keys, file: Some(file), ..Sockets::bind(&config, run_as)? };
     let pam_services = config.auth.pam_services();
     if !pam_services.is_empty() {
         pam::start(&pam_services).context("cannot start the PAM helper")?;
@@ -76,6 +92,26 @@ pub fn run(
     // Reads from a hung file server must not block the exit. Everything committed is already on disk.
     runtime.shutdown_timeout(Duration::from_secs(5));
     outcome
+}
+
+/// Runs an edge or an arbiter.
+fn run_without_mail(file: &NodeFile, run_as: Option<RunAs>, watcher: Option<fn()>) -> Result<()> {
+    let config = file.load().map_err(Misconfigured::of_all)?;
+    if !config.is_edge() {
+        sockets::create_directory(&config.node.state_dir, run_as)?;
+    }
+    let sockets = Sockets { keys: KeyFiles::copy(&config), ..Sockets::bind(&config, run_as)? };
+    let reloads = reload_socket::bind(&file.path);
+
+    let runtime = confined_runtime(&config, &file.path, &sockets.keys, run_as, watcher)?;
+    let hangup = hangup_signal(&runtime)?;
+    let reloads = runtime.block_on(async { reload_socket::serve(reloads) })?;
+    if config.is_edge() {
+        return runtime.block_on(edge::serve(config, file.path.clone(), sockets, hangup, reloads));
+    }
+
+    let _lock = lock_state(&config)?;
+    runtime.block_on(crate::arbiter::serve(config, file.path.clone(), sockets, hangup, reloads))
 }
 
 fn lock_state(config: &Config) -> Result<DirectoryLock> {

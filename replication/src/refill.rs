@@ -52,15 +52,24 @@ impl Replicator {
         Ok(())
     }
 
+    /// Call this after all accounts of a backup have been restored. A peer that is up may have more, and ends the
+    /// refill itself. Blocking.
+    pub fn note_complete_restore(&self) -> Result<()> {
+        if self.is_refilling() && !self.peers.iter().any(|peer| *peer.up.borrow()) {
+            self.end_refill("its backup")?;
+        }
+        Ok(())
+    }
+
     /// Blocking.
-    fn end_refill(&self) -> Result<()> {
+    fn end_refill(&self, source: &str) -> Result<()> {
         match self.fs.unlink(&self.directory.join(MARKER)) {
             Err(error) if !error.is_not_found() => return Err(error),
             Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
         }
 
         self.is_refilling.store(false, Ordering::Release);
-        tracing::info!("this site has received all accounts of its peers");
+        tracing::info!("this site has received all accounts of {source}");
         Ok(())
     }
 
@@ -93,8 +102,9 @@ pub(crate) async fn watch(
         let is_complete = replicator.have_peers_sent_all().await;
 
         let replicator = Arc::clone(&replicator);
-        let update =
-            move || if is_complete { replicator.end_refill() } else { replicator.load_refill_state() };
+        let update = move || {
+            if is_complete { replicator.end_refill("its peers") } else { replicator.load_refill_state() }
+        };
         if let Ok(Err(error)) = host.volume().run(IoClass::Command, update).await {
             tracing::debug!(%error, "cannot update the state of the refill; it will be retried");
         }

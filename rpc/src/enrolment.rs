@@ -35,7 +35,7 @@ impl EnrolmentStream {
             Some(Caller {
                 identity: tls::identity_of(certificate).ok()?,
                 public_key: tls::key_of(certificate).ok()?,
-                expiry: tls::expiry_of(certificate),
+                expiry: crate::validity::Validity::of(certificate).map(|validity| validity.expiry),
             })
         });
         Self { stream: Box::new(stream), caller }

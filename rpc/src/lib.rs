@@ -17,6 +17,7 @@ mod status;
 pub mod tls;
 pub mod tree;
 pub mod tunnel;
+pub mod validity;
 
 /// The site and node that a peer's certificate names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

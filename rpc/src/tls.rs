@@ -32,6 +32,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::PeerIdentity;
 use crate::pki::is_site_name;
 use crate::revocation::RevocationWatch;
+use crate::validity::Validity;
 
 /// The ALPN protocol for calls between nodes.
 pub const ALPN: &[u8] = b"roost/1";
@@ -65,6 +66,8 @@ pub enum TlsError {
     UnknownSite(PeerIdentity),
     #[error("the certificate for {0} is not signed by the CA of its site ({1}): issue it with that CA")]
     NotSigned(PeerIdentity, Error),
+    #[error("the certificate for {0} has expired: {advice}", advice = renewal_advice(.0))]
+    Expired(PeerIdentity),
     #[error(
         "the certificate for {0} was revoked (cluster.tls.revoked): issue another with `roost cluster pki issue`"
     )]
@@ -73,6 +76,15 @@ pub enum TlsError {
     OtherCa,
     #[error("TLS cannot be set up: {0}")]
     Setup(String),
+}
+
+fn renewal_advice(identity: &PeerIdentity) -> String {
+    match role_flag(identity).strip_prefix(" --") {
+        Some(role) => format!(
+            "check the clock, and let the machine join again with `roost invite {role}`, or issue another certificate"
+        ),
+        None => "check the clock, or issue another certificate".to_owned(),
+    }
 }
 
 fn role_flag(identity: &PeerIdentity) -> String {
@@ -180,9 +192,9 @@ impl NodeTls {
         Arc::clone(&self.current.lock())
     }
 
-    /// When this node's certificate expires, in UNIX seconds.
-    pub fn expiry(&self) -> Option<i64> {
-        expiry_of(self.current().chain.first()?)
+    /// That of this node's certificate.
+    pub fn validity(&self) -> Option<Validity> {
+        Validity::of(self.current().chain.first()?)
     }
 
     /// This node's identity.
@@ -367,7 +379,12 @@ impl Trust {
             return Err(TlsError::UnknownSite(identity));
         };
 
-        let not_signed = |error| TlsError::NotSigned(identity.clone(), error);
+        let not_signed = |error| {
+            if matches!(error, Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { .. })) {
+                return TlsError::Expired(identity.clone());
+            }
+            TlsError::NotSigned(identity.clone(), error)
+        };
         let parsed = ParsedCertificate::try_from(certificate).map_err(not_signed)?;
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms.all)
@@ -549,15 +566,6 @@ impl ClientCertVerifier for PeerClientVerifier {
 
 fn refused(error: TlsError) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
-}
-
-/// A certificate's `notAfter`, in UNIX seconds. webpki reveals it only in the error for a later time.
-pub fn expiry_of(certificate: &CertificateDer<'_>) -> Option<i64> {
-    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
-    let never = UnixTime::since_unix_epoch(std::time::Duration::MAX);
-    let verified = parsed.verify_for_usage(&[], &[], &[], never, webpki::KeyUsage::server_auth(), None, None);
-    let Err(webpki::Error::CertExpired { not_after, .. }) = verified else { return None };
-    not_after.as_secs().try_into().ok()
 }
 
 /// A certificate's subject public key.

@@ -25,6 +25,16 @@ invite edge --expires 30m
 invite site c --standby --slot 5
 invite node --expires 1000d
 join not-a-token
+config export
+config apply DIRECTORY/site.toml --dry-run
+config apply DIRECTORY/site.toml --yes
+config history
+config rollback --yes
+config rollback 9 --yes
+config apply DIRECTORY/users --yes
+who --all-sites
+activity ADA --all-sites
+kick ADA --all-sites
 ";
 
 const EXTENDED: &str = "
@@ -38,6 +48,10 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
     let mut scenario = Scenario::new(&deployment);
     fs::write(deployment.path("doveadm"), DOVEADM)?;
     fs::set_permissions(deployment.path("doveadm"), fs::Permissions::from_mode(0o755))?;
+    let users = deployment.path("users");
+    let settings =
+        format!("quota.storage = '1G'\nauth.passdb = [{{ driver = 'passwd-file', path = {users:?} }}]");
+    fs::write(deployment.path("site.toml"), settings)?;
     let [first, second, arbiter, peer] = deployment.nodes.as_mut_slice() else {
         bail!("a machine is missing")
     };

@@ -71,8 +71,8 @@ impl Importer {
 
         if let Some(path) = [&key, &certificate].into_iter().find(|path| is_private(Path::new(path))) {
             let advice = format!(
-                "unless the mail user can read {path}, a reload does not apply a renewed certificate; \
-                 restart Roost in the renewal hook"
+                "unless the mail user can read {path}, the node does not see a renewed certificate; \
+                 run `roost config reload` as root in the renewal hook"
             );
             self.report(Impact::Note, "ssl_key", advice);
         }

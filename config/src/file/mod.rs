@@ -30,6 +30,15 @@ impl fmt::Display for ConfigError {
 
 /// Parses and validates `text`, the content of the file at `path`. Returns all errors at once, in file order.
 pub fn load(text: &str, path: &Path) -> Result<Config, Vec<ConfigError>> {
+    read(text, path, check)
+}
+
+/// Like [`load`], for a part of a configuration. It checks only the names of the keys and the types of their values.
+pub fn parse(text: &str, path: &Path) -> Result<Config, Vec<ConfigError>> {
+    read(text, path, |_, _| ())
+}
+
+fn read(text: &str, path: &Path, check: fn(&Config, &mut Reader<'_>)) -> Result<Config, Vec<ConfigError>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut reader = Reader::new(text, path);
     let (table, errors) = DeTable::parse_recoverable(text);

@@ -11,7 +11,7 @@ use rpc::coordination::{CallError, Client, Envelope};
 use tonic::transport::Channel;
 
 use super::message::Kind;
-use super::{PeerHandler, Peers};
+use super::{AddressSource, PeerHandler, Peers};
 
 /// Creates a lazily connected channel to a node. Called once per node and address, because the channel
 /// reconnects by itself.
@@ -34,15 +34,38 @@ pub struct GrpcPeers {
 
 #[derive(Default)]
 struct PeerChannels {
-    addresses: BTreeMap<u8, String>,
+    addresses: BTreeMap<u8, BTreeMap<AddressSource, String>>,
     clients: BTreeMap<u8, Client>,
+}
+
+impl PeerChannels {
+    fn address(&self, node: u8) -> Option<&String> {
+        self.addresses.get(&node)?.values().next_back()
+    }
+
+    fn set_address(&mut self, node: u8, source: AddressSource, address: &str) {
+        let before = self.address(node).cloned();
+        let known = self.addresses.entry(node).or_default();
+        if address.is_empty() {
+            known.remove(&source);
+        } else {
+            known.insert(source, address.to_owned());
+        }
+
+        if self.address(node) != before.as_ref() {
+            self.clients.remove(&node);
+        }
+    }
 }
 
 impl GrpcPeers {
     /// `addresses` lists the configured members.
     pub fn new(site: &str, node: u8, addresses: BTreeMap<u8, String>, dial: Box<Dial>) -> Arc<Self> {
-        let channels = Mutex::new(PeerChannels { addresses, clients: BTreeMap::new() });
-        Arc::new(Self { site: site.to_owned(), node, dial, channels })
+        let mut channels = PeerChannels::default();
+        for (member, address) in &addresses {
+            channels.set_address(*member, AddressSource::Site, address);
+        }
+        Arc::new(Self { site: site.to_owned(), node, dial, channels: Mutex::new(channels) })
     }
 
     fn client(&self, to: u8) -> Result<Client, CallError> {
@@ -51,8 +74,7 @@ impl GrpcPeers {
             return Ok(client.clone());
         }
         let address = channels
-            .addresses
-            .get(&to)
+            .address(to)
             .ok_or_else(|| CallError::NoAnswer(format!("the address of node {to} is not known")))?;
         let channel = (self.dial)(to, address).map_err(CallError::NoAnswer)?;
         let client = Client::new(channel);
@@ -79,11 +101,27 @@ impl Peers for GrpcPeers {
         )
     }
 
-    fn set_address(&self, node: u8, address: &str) {
-        let mut channels = self.channels.lock();
-        if !address.is_empty() && channels.addresses.get(&node).is_none_or(|known| known != address) {
-            channels.addresses.insert(node, address.to_owned());
-            channels.clients.remove(&node);
+    fn set_address(&self, node: u8, source: AddressSource, address: &str) {
+        self.channels.lock().set_address(node, source, address);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_in_the_membership_never_replaces_that_of_the_site() {
+        let mut channels = PeerChannels::default();
+        for (source, address, expected) in [
+            (AddressSource::Membership, "old", "old"),
+            (AddressSource::Site, "new", "new"),
+            (AddressSource::Membership, "old", "new"),
+            (AddressSource::Trial, "mistyped", "mistyped"),
+            (AddressSource::Trial, "", "new"),
+        ] {
+            channels.set_address(2, source, address);
+            assert_eq!(channels.address(2).unwrap(), expected);
         }
     }
 }

@@ -40,8 +40,19 @@ pub trait Peers: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>>;
 
-    /// Sets the address of a member that is not in the configuration.
-    fn set_address(&self, node: u8, address: &str);
+    /// Records what `source` says about a member's address. An empty address withdraws that.
+    fn set_address(&self, node: u8, source: AddressSource, address: &str);
+}
+
+/// Where a member's address comes from. A later source takes precedence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AddressSource {
+    /// Raft's copy. It serves a node that has no roster, and whose file lacks the member.
+    Membership,
+    /// The roster, or the configuration file.
+    Site,
+    /// The address that the leader is trying, while it adds or moves the member.
+    Trial,
 }
 
 /// The transport of a single-node site. Every call fails.
@@ -61,7 +72,7 @@ impl Peers for NoPeers {
         })
     }
 
-    fn set_address(&self, _: u8, _: &str) {}
+    fn set_address(&self, _: u8, _: AddressSource, _: &str) {}
 }
 
 /// Dispatches incoming messages to this node's voters. It is created first, so that it can reply while they

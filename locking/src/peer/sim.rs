@@ -167,5 +167,5 @@ impl Peers for SimPeerEndpoint {
         })
     }
 
-    fn set_address(&self, _: u8, _: &str) {}
+    fn set_address(&self, _: u8, _: super::AddressSource, _: &str) {}
 }

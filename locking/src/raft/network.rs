@@ -23,8 +23,8 @@ use serde::de::DeserializeOwned;
 use super::machine::StateReader;
 use super::snapshot::SnapshotFile;
 use super::{Snapshot, TypeConfig, Vote, coding};
-use crate::peer::Peers;
 use crate::peer::message::{Chunk, Frame, Kind, RaftId, SnapshotChunkReply, node_of};
+use crate::peer::{AddressSource, Peers};
 
 /// Maximum size of the entries in one append. At least one entry is always sent, and an entry is far below
 /// the message limit.
@@ -58,7 +58,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = RaftPeerClient;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftPeerClient {
-        self.peers.set_address(node_of(target), &node.addr);
+        self.peers.set_address(node_of(target), AddressSource::Membership, &node.addr);
         RaftPeerClient { network: self.clone(), to: target }
     }
 }

@@ -15,6 +15,7 @@ use super::core::VoterCore;
 use super::leader::LeaderUnavailable;
 use super::{NoAnswer, PROPOSE_MAX, PendingProposal, ProposalFailure, RETRY_EVERY, STOPPED};
 use crate::command::{Answer, NodeId, Refusal, Request, SessionId};
+use crate::peer::AddressSource;
 use crate::peer::message::{Frame, JoinVerdict, Kind, VoterReply, VoterRequest, node_of, raft_id};
 use crate::raft::coding;
 
@@ -30,7 +31,7 @@ impl VoterCore {
         if !self.voters.contains(&to) {
             let membership = self.reader.membership();
             if let Some((_, node)) = membership.nodes().find(|(id, _)| node_of(**id) == to) {
-                self.peers.set_address(to, &node.addr);
+                self.peers.set_address(to, AddressSource::Membership, &node.addr);
             }
         }
 

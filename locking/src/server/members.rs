@@ -21,6 +21,7 @@ use crate::peer::error::VoterError;
 use crate::peer::message::{
     Hello, HelloReply, Kind, MemberChange, RaftId, VoterReply, VoterRequest, decode, node_of, raft_id,
 };
+use crate::peer::{AddressSource, Peers};
 use crate::raft::{coding, run_to_completion};
 use crate::state::{SessionState, State};
 
@@ -36,6 +37,25 @@ const TRANSFER_RETRY_EVERY: Duration = Duration::from_millis(400);
 
 /// The inner error says why the change was refused. The outer error says why this node could not attempt it.
 type MemberChangeResult = Result<Result<(), String>, LeaderUnavailable>;
+
+/// Sends a node's messages to an address for as long as it lives, so that a mistyped one cuts no member off.
+struct AddressTrial<'a> {
+    peers: &'a dyn Peers,
+    node: u8,
+}
+
+impl<'a> AddressTrial<'a> {
+    fn begin(peers: &'a dyn Peers, node: u8, address: &str) -> Self {
+        peers.set_address(node, AddressSource::Trial, address);
+        Self { peers, node }
+    }
+}
+
+impl Drop for AddressTrial<'_> {
+    fn drop(&mut self) {
+        self.peers.set_address(self.node, AddressSource::Trial, "");
+    }
+}
 
 impl VoterCore {
     /// Applies a membership change on the leader.
@@ -75,7 +95,12 @@ impl VoterCore {
     }
 
     pub(super) async fn hello(&self, node: u8) -> Result<HelloReply, VoterError> {
-        let hello = Hello { site: self.site, voters: self.voters.clone(), look: false };
+        self.greet(node, false).await
+    }
+
+    /// With `look`, the other node calls back.
+    pub(super) async fn greet(&self, node: u8, look: bool) -> Result<HelloReply, VoterError> {
+        let hello = Hello { site: self.site, voters: self.voters.clone(), look };
         let payload = coding::encode(&hello)?;
         let answer = self.peers.call(node, 0, Kind::Hello, payload.into(), HELLO_MAX).await;
         decode(Kind::Hello, &answer?)
@@ -87,7 +112,7 @@ impl VoterCore {
     }
 
     async fn add(&self, node: u8, address: &str) -> MemberChangeResult {
-        self.peers.set_address(node, address);
+        let _trial = AddressTrial::begin(&*self.peers, node, address);
         let store = if node == self.node {
             self.store
         } else {
@@ -123,16 +148,23 @@ impl VoterCore {
 
         // Repeating a change that was interrupted during joint consensus completes it.
         let unfinished = self.reader.membership().get_joint_config().len() > 1;
-        if self.roles().0.contains(&id) && !unfinished {
+        let is_voter = self.roles().0.contains(&id) && !unfinished;
+        let recorded = self.reader.membership().get_node(&id).map(|known| known.addr.clone());
+        if is_voter && recorded.as_deref() == Some(address) {
             return Ok(Ok(()));
         }
 
-        if let Err(why) = self
-            .commit_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, BasicNode::new(address))])))
-            .await?
-        {
+        let nodes = BTreeMap::from([(id, BasicNode::new(address))]);
+        let change =
+            if recorded.is_some() { ChangeMembers::SetNodes(nodes) } else { ChangeMembers::AddNodes(nodes) };
+        if let Err(why) = self.commit_membership(change).await? {
             return Ok(Err(why));
         }
+        self.peers.set_address(node, AddressSource::Membership, address);
+        if is_voter {
+            return Ok(Ok(()));
+        }
+
         if !self.wait_for_catch_up(id).await {
             return Ok(Err(format!(
                 "node {node} has not caught up in {CHANGE_MAX:?} and remains a learner: check its \

@@ -484,8 +484,13 @@ impl Voter {
         Box::pin(async move { self.core.hello(node).await.is_ok() })
     }
 
+    /// Whether another member's voter answers now, and reaches this one at the address that it has for it.
+    pub fn is_linked_with(&self, node: u8) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.core.greet(node, true).await.is_ok_and(|reply| reply.there.is_some()) })
+    }
+
     pub(crate) fn set_address(&self, node: u8, address: &str) {
-        self.core.peers.set_address(node, address);
+        self.core.peers.set_address(node, crate::peer::AddressSource::Site, address);
     }
 
     /// Whether this node believes that it is the leader.

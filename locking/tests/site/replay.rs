@@ -31,8 +31,8 @@ impl Peers for Recorder {
         self.peers.call(to, group, kind, payload, deadline)
     }
 
-    fn set_address(&self, node: u8, address: &str) {
-        self.peers.set_address(node, address);
+    fn set_address(&self, node: u8, source: locking::peer::AddressSource, address: &str) {
+        self.peers.set_address(node, source, address);
     }
 }
 

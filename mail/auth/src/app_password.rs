@@ -29,6 +29,9 @@ pub struct AppPassword {
     sha256: String,
 }
 
+/// Tells an app password from all others, also from a later one with its label. It is of no use for a login.
+pub type AppPasswordId = u64;
+
 pub type FetchedPasswords = Pin<Box<dyn Future<Output = Result<Vec<AppPassword>, Unavailable>> + Send>>;
 /// Fetches a user's unexpired app passwords from the account, on whichever node owns it.
 pub type FetchPasswords = Box<dyn Fn(UserName) -> FetchedPasswords + Send + Sync>;
@@ -45,6 +48,10 @@ impl AppPassword {
             .map(|byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()]));
         let password: String = PREFIX.chars().chain(random).collect();
         (Self { label, services, created, expires, sha256: hex::encode(Sha256::digest(&password)) }, password)
+    }
+
+    pub fn id(&self) -> AppPasswordId {
+        self.sha256.get(..16).and_then(|start| u64::from_str_radix(start, 16).ok()).unwrap_or_default()
     }
 
     pub fn is_expired(&self, now_s: i64) -> bool {

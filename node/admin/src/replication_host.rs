@@ -90,7 +90,7 @@ impl Host for NodeContext {
     async fn has_sent_all(self: Arc<Self>, site: &str) -> bool {
         let Ok(health) = CheckSite.run(&AdminContext::in_process(self)).await else { return false };
         // The accounts of a node that is down are unowned, which the others report, or have been taken over.
-        let mut running = health.nodes.iter().filter(|node| node.down_since.is_none());
+        let mut running = health.nodes.iter().filter(|node| node.down_since.is_none() && !node.is_arbiter());
         running.all(|node| node.sites.iter().any(|link| link.site == site && link.has_sent_all))
     }
 

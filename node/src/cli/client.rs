@@ -6,6 +6,7 @@ use std::io::{IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use rpc::admin::{AdminClient, CallError, Event};
+use serde::de::DeserializeOwned;
 
 use super::commands::account::{AccountCommand, recover};
 use super::commands::auth::AuthCommand;
@@ -15,7 +16,7 @@ use super::progress::ProgressDisplay;
 use super::{Command, Globals, prompt};
 use crate::admin::login::TestLogin;
 use crate::admin::{AdminError, ErrorKind, wire};
-use crate::server::load_config;
+use crate::settings::node_file::NodeFile;
 
 /// Runs the command on the node and prints its output.
 pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Exit, AdminError> {
@@ -44,10 +45,20 @@ pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) ->
     send(&socket, arguments, input, &mut std::io::stdout())
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) enum CommandInput {
     Empty,
     Stdin,
+    Bytes(Vec<u8>),
+}
+
+/// Runs an operation on the node, and returns its reply. Nothing is printed.
+pub(super) fn ask<T: DeserializeOwned>(socket: &Path, arguments: Vec<String>) -> Result<T, AdminError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut client = AdminClient::connect(socket).await?;
+        wire::decode(&wire::collect(client.run(arguments, tokio::io::empty()).await?).await?)
+    })
 }
 
 /// Sends arguments to the node. Its errors and progress go to standard error.
@@ -109,7 +120,10 @@ pub(super) fn socket(globals: &Globals) -> Result<PathBuf, AdminError> {
         return Ok(socket.clone());
     }
     let file = globals.config_file();
-    match load_config(&file) {
+    // The file of a node that can have the site's settings may be incomplete without them.
+    let config = NodeFile::read(&file)
+        .and_then(|file| if file.own.can_invite() { Ok(file.own) } else { file.load_with(None) });
+    match config {
         Ok(config) if !config.is_full_node() => Err(AdminError::new(
             ErrorKind::Config,
             format!("an {} takes no commands: name a full node with --config FILE", config.node.role.name()),
@@ -129,10 +143,10 @@ pub(super) async fn call(
     stdout: &mut dyn Write,
 ) -> Result<Exit, AdminError> {
     let mut client = AdminClient::connect(socket).await?;
-    let mut replies = if input == CommandInput::Stdin {
-        client.run(arguments, tokio::io::stdin()).await?
-    } else {
-        client.run(arguments, tokio::io::empty()).await?
+    let mut replies = match input {
+        CommandInput::Empty => client.run(arguments, tokio::io::empty()).await?,
+        CommandInput::Stdin => client.run(arguments, tokio::io::stdin()).await?,
+        CommandInput::Bytes(bytes) => client.run(arguments, std::io::Cursor::new(bytes)).await?,
     };
 
     let mut display = ProgressDisplay::default();

@@ -35,6 +35,11 @@ impl Exit {
         }
     }
 
+    /// For a command that has asked all sites.
+    pub(crate) fn of_answers(unreachable_sites: &[String]) -> Self {
+        if unreachable_sites.is_empty() { Self::Ok } else { Self::Error(ErrorKind::TryAgain) }
+    }
+
     /// Combines the ends of two steps. The first failure counts.
     pub(crate) fn and(self, next: Self) -> Self {
         if self == Self::Ok { next } else { self }

@@ -21,7 +21,6 @@ pub(crate) mod op_format;
 mod output;
 mod paths;
 pub(crate) mod per_user;
-mod preflight;
 mod progress;
 mod prompt;
 #[cfg(test)]
@@ -107,7 +106,7 @@ pub(crate) enum Command {
     Join(setup::join::JoinArgs),
     /// Run a node
     Serve(commands::serve::ServeArgs),
-    /// Check, print or reload a configuration
+    /// Check, print or reload a configuration, or change the settings of the whole site
     #[command(subcommand)]
     Config(commands::config::ConfigCommand),
     /// Check whether a directory and its mount are safe for storing mail
@@ -274,6 +273,18 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         Command::Config(commands::config::ConfigCommand::Import(args)) => {
             commands::config::import(&args, cli.globals.json)
         }
+        Command::Config(commands::config::ConfigCommand::Reload) => {
+            commands::config::reload::send(&cli.globals)
+        }
+        Command::Config(commands::config::ConfigCommand::Apply(args)) => {
+            commands::config::apply::send(&args, &cli.globals)
+        }
+        Command::Config(commands::config::ConfigCommand::Rollback(args)) => {
+            commands::config::apply::send_rollback(&args, &cli.globals)
+        }
+        Command::Cluster(commands::cluster::ClusterCommand::Restart(args)) => {
+            commands::cluster::restart::restart_all(&args, &cli.globals)
+        }
         Command::Backup(commands::backup::BackupCommand::Extract(args)) => {
             commands::backup::extract::run(&args, &cli.globals)
         }
@@ -298,7 +309,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         )),
         Command::Deliver(args) => commands::deliver::send(args, &cli.globals, words),
         Command::Top(args) => commands::top::watch(args, &cli.globals, words),
-        command @ (Command::Config(commands::config::ConfigCommand::Reload)
+        command @ (Command::Config(_)
         | Command::Auth(_)
         | Command::Dict(_)
         | Command::Password(_)
@@ -348,7 +359,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
 /// Runs a command inside the node.
 pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit, AdminError> {
     match command {
-        Command::Config(commands::config::ConfigCommand::Reload) => commands::config::reload(context).await,
+        Command::Config(command) => commands::config::run(context, command).await,
         Command::Auth(commands::auth::AuthCommand::Test(args)) => commands::auth::test(context, &args).await,
         Command::Auth(commands::auth::AuthCommand::Lookup(args)) => {
             commands::auth::lookup(context, &args).await
@@ -404,11 +415,6 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         | Command::Init(_)
         | Command::Join(_)
         | Command::Serve(_)
-        | Command::Config(
-            commands::config::ConfigCommand::Check(_)
-            | commands::config::ConfigCommand::Show(_)
-            | commands::config::ConfigCommand::Import(_),
-        )
         | Command::Doctor(_)
         | Command::Pw(_)
         | Command::Doveadm(_)

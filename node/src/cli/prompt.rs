@@ -1,4 +1,4 @@
-//! Reads passwords without echoing them.
+//! Asks for a confirmation, and reads passwords without echoing them.
 //!
 //! The prompt uses standard input, because `/dev/tty` cannot be opened under `su USER -c`. That rules out the
 //! rpassword crate.
@@ -32,6 +32,22 @@ pub(crate) fn password(question: &str) -> Result<String, AdminError> {
     }
     let password = line.strip_suffix('\n').unwrap_or(&line);
     Ok(password.strip_suffix('\r').unwrap_or(password).to_owned())
+}
+
+/// Fails unless the operator answers yes on standard input.
+pub(crate) fn confirm(question: &str) -> Result<(), AdminError> {
+    let mut stderr = std::io::stderr();
+    write!(stderr, "{question} [y/N] ")?;
+    stderr.flush()?;
+
+    let mut line = String::new();
+    if std::io::stdin().lock().read_line(&mut line)? == 0 {
+        eprint_line("");
+    }
+    if ["y", "yes"].iter().any(|word| line.trim().eq_ignore_ascii_case(word)) {
+        return Ok(());
+    }
+    Err(AdminError::usage("nothing has changed: answer y, or add --yes"))
 }
 
 /// Disables terminal echo until dropped.

@@ -26,6 +26,11 @@ pub(crate) fn or_dash(value: &Option<impl ToString>) -> String {
     value.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)
 }
 
+/// A node's id, after its site if several sites are listed.
+pub(crate) fn node_at(site: Option<&str>, node: u8) -> String {
+    site.map_or_else(|| node.to_string(), |site| format!("{site}/{node}"))
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

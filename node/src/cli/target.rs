@@ -127,13 +127,15 @@ impl Command {
             }
             Self::Backup(command) => command.is_share(),
             Self::Auth(command) => matches!(command, super::commands::auth::AuthCommand::Flush),
-            Self::Cluster(command) => matches!(command, cluster::ClusterCommand::Status),
+            Self::Cluster(command) => {
+                matches!(command, cluster::ClusterCommand::Status | cluster::ClusterCommand::Restart(_))
+            }
+            Self::Config(command) => command.is_share(),
             Self::Demo(_)
             | Self::Init(_)
             | Self::Invite(_)
             | Self::Join(_)
             | Self::Serve(_)
-            | Self::Config(_)
             | Self::Doctor(_)
             | Self::Pw(_)
             | Self::Doveadm(_)

@@ -12,12 +12,15 @@ use crate::admin::mailboxes::{CreateMailboxes, DeleteMailboxes, RenameMailbox, U
 use crate::admin::passwords::{AddPassword, PasswordsForLogin, RevokePassword};
 use crate::admin::quota::{GetQuota, RecalcQuota};
 use crate::admin::rename::RenameAccount;
+use crate::admin::revocation::EndAppSessions;
 use crate::admin::sessions::{KickUser, ListSessions};
 use crate::admin::sites::{DemoteSite, PauseReplication, RetryReplication, RoleChange};
 use crate::admin::top::ListBusiest;
 use crate::admin::undo::UndoRemovals;
 use crate::admin::{AccountOperation, ErrorKind, wire};
 use crate::cli::Cli;
+use crate::server::apply_settings::{CheckSettings, TakeSettings};
+use crate::server::restart::RestartNode;
 
 fn text() -> String {
     "-x".to_owned()
@@ -86,6 +89,10 @@ fn site_operations_travel_as_their_commands() {
     check(wire::for_site(&ListSessions { pattern: None }), "who --");
     check(wire::for_site(&ListBusiest), "top --");
     check(wire::for_site(&KickUser { user: text() }), "kick -- -x");
+    check(wire::for_site(&EndAppSessions { user: text(), app_password: 7 }), "kick --app-password=7 -- -x");
+    check(wire::for_site(&CheckSettings { check: text() }), "config apply --check=-x --");
+    check(wire::for_site(&TakeSettings), "config apply --take --");
+    check(wire::for_site(&RestartNode { node: 2, check: true }), "cluster restart --check --node=2 --");
     check(wire::for_site(&PauseReplication { site: text() }), "replication pause -- -x");
     check(
         wire::for_site(&DemoteSite(RoleChange { site: text(), dry_run: false })),
@@ -100,4 +107,18 @@ fn only_a_call_for_several_users_can_carry_a_pattern() {
 
     let delete = DeleteMailboxes { names: vec![name()], ..Default::default() };
     assert_eq!(wire::for_user(&delete, "*").unwrap_err().kind, ErrorKind::NoUser);
+}
+
+#[test]
+fn another_node_cannot_change_the_settings() {
+    let is_forwarded = |line: &str| {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        Cli::from_arguments(&words).is_ok_and(|cli| cli.command.fans_out())
+    };
+    assert!(is_forwarded("config apply --take"));
+    for line in
+        ["config apply --settings={} --yes", "config apply --settings={} --take", "config rollback --yes"]
+    {
+        assert!(!is_forwarded(line), "{line}");
+    }
 }

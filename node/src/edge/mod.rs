@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use auth::Authenticator;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::get;
@@ -21,16 +21,17 @@ use nfs_compat::{DiskFs, Fs};
 use replication::standby::Standby;
 use rpc::tls::NodeTls;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::frontend::edge_protocol::EdgeStatus;
-use crate::frontend::key_files::KeyFiles;
+use crate::frontend::key_files::{Copies, KeyFiles};
 use crate::frontend::listener::{self, ListenerContext};
 use crate::frontend::{protocols, tls};
 use crate::roster::follower;
+use crate::server::reload_socket::{self, ReloadOutcome, ReloadRequest};
 use crate::server::shutdown::DRAIN_POLL_INTERVAL;
 use crate::server::sockets::Sockets;
-use crate::server::{Misconfigured, http, load_config, options, peer_listener};
+use crate::server::{Misconfigured, http, options, peer_listener};
 use crate::telemetry::metrics::Metrics;
 
 struct Edge {
@@ -52,6 +53,7 @@ pub(crate) async fn serve(
     config_file: PathBuf,
     sockets: Sockets,
     mut hangup: Signal,
+    mut reloads: mpsc::Receiver<ReloadRequest>,
 ) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -114,7 +116,11 @@ pub(crate) async fn serve(
                 tracing::info!(node = %name, site = %config.cluster.site, role = "edge", "ready");
                 let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
             }
-            _ = hangup.recv() => edge.reload(&config_file, &keys, &mut site),
+            _ = hangup.recv() => drop(edge.reload(&config_file, &keys, &Copies::default(), &mut site)),
+            Some(request) = reloads.recv() => {
+                let outcome = edge.reload(&config_file, &keys, &request.handed, &mut site);
+                request.answer(outcome).await;
+            }
             () = follower::next_change(&site.config, &site.tls) => match edge.follow_nodes(site.config.clone(), &keys) {
                 Ok(changed) => site = changed,
                 Err(error) => tracing::error!("the site's changes are not applied: {error:#}"),
@@ -141,24 +147,32 @@ impl Edge {
         Ok(FollowedSite { config, tls })
     }
 
-    fn reload(self: &Arc<Self>, config_file: &Path, keys: &KeyFiles, site: &mut FollowedSite) {
-        let config = load_config(config_file).map_err(|errors| anyhow!(errors.join("; ")));
-        for file in config.iter().flat_map(|config| keys.stale(config)) {
-            tracing::warn!("{file}");
-        }
-        match config.and_then(|config| self.follow_nodes(config, keys)).map(|reloaded| *site = reloaded) {
-            Ok(()) => tracing::info!(
-                "configuration reloaded: cluster.member and cluster.tls apply, and other keys need a restart"
-            ),
-            Err(error) => tracing::error!("configuration not reloaded: {error:#}"),
-        }
+    fn reload(
+        self: &Arc<Self>,
+        config_file: &Path,
+        keys: &KeyFiles,
+        handed: &Copies,
+        site: &mut FollowedSite,
+    ) -> ReloadOutcome {
+        reload_socket::reload_with(config_file, keys, handed, |config, keys| {
+            *site = self.follow_nodes(config, keys)?;
+            Ok(())
+        })
     }
 
     fn status(&self) -> EdgeStatus {
+        let certificates = self.certificates.validities();
         EdgeStatus {
             name: self.listeners.host.to_string(),
             sessions: self.listeners.open.load(Ordering::Relaxed),
-            certificates: self.certificates.expiries(),
+            certificates: certificates
+                .iter()
+                .map(|(name, validity)| (name.clone(), validity.expiry))
+                .collect(),
+            renewal_deadlines: certificates
+                .into_iter()
+                .map(|(name, validity)| (name, validity.renewal_deadline()))
+                .collect(),
         }
     }
 
@@ -172,7 +186,7 @@ impl Edge {
             }
         };
         let metrics = async |edge: Shared, headers: HeaderMap| {
-            edge.listeners.metrics.set_certificates(edge.certificates.expiries());
+            edge.listeners.metrics.set_certificates(edge.certificates.validities());
             http::metrics_reply(&headers, edge.listeners.metrics.text())
         };
 

@@ -38,7 +38,7 @@ pub(super) fn open(
     let secret = options::decoy_secret(&**fs, &config.node.state_dir)?;
     let open = |source: &_| options::user_source(source, keys, &scripts).map_err(Into::into);
     let public = config.acl.namespace.iter().filter_map(config::PublicNamespace::entry).collect();
-    let options = auth::Options { public, ..config.auth_options(secret) };
+    let options = auth::Options { public, ..options::auth(config, keys, secret).map_err(Misconfigured::of)? };
     let auth = Authenticator::new(options, Arc::clone(fs), directory.clone(), &open);
     let mut auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
     auth.login_hook = hooks.clone().map(Hooks::login_hook);

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use config::ReplicationSite;
 use nfs_compat::{DiskFs, Fs};
 use nix::unistd::{getegid, geteuid};
 use rpc::enrolment::{Caller, EnrolmentStream};
@@ -14,6 +15,7 @@ use serde::Serialize;
 
 use super::same_tree::TreeCheck;
 use super::shared_settings::SharedSettings;
+use crate::admin::all_sites::{Answer, Question};
 use crate::context::verdict::DAY_S;
 use crate::context::{NodeContext, settings};
 use crate::frontend::edge_protocol::{receive, send};
@@ -43,6 +45,8 @@ impl EnrolmentService {
                     self.redeem(token, applicant, &remote).await.and_then(to_json)
                 }
                 Request::Describe => self.describe(caller).and_then(to_json),
+                Request::Announce { addresses } => self.move_site(caller, addresses).await.and_then(to_json),
+                Request::Ask(question) => self.answer(caller, &question).await.and_then(to_json),
             };
             if reply == Err(RosterRefusal::BadToken) {
                 tracing::warn!(%remote, "refused a token that is used, expired or unknown");
@@ -58,7 +62,8 @@ impl EnrolmentService {
     async fn examine(&self, token: String, marker: Option<u64>) -> Result<Offer, RosterRefusal> {
         let node = &self.node;
         node.refresh_roster().await?;
-        let role = node.roster.current_or_first().redeem(&token, time::unix_s())?;
+        let mut roster = node.roster.current_or_first();
+        let role = roster.redeem(&token, time::unix_s())?;
         self.check_majority()?;
 
         let sees_marker = match marker {
@@ -78,6 +83,8 @@ impl EnrolmentService {
             has_users: files.any(|file| DiskFs::new().metadata(file).is_ok_and(|file| file.length > 0)),
             settings: shared.table.to_string(),
             withheld: shared.withheld,
+            scripts: shared.scripts,
+            is_returning: matches!(&role, InvitedRole::Site { name, .. } if roster.site(name).is_some()),
         })
     }
 
@@ -181,33 +188,70 @@ impl EnrolmentService {
 
     /// This site, and its joined peers other than `asking`.
     fn sites_for(&self, roster: &Roster, asking: &str) -> Vec<PeerSite> {
-        let full_nodes = roster.members.iter().filter(|member| !member.is_arbiter && !member.is_joining);
         let own = PeerSite {
             name: self.node.config.cluster.site.clone(),
             slot: self.node.config.replication.slot,
             ca: self.node.node_tls.own_ca(),
-            addresses: full_nodes.map(|member| member.address.clone()).collect(),
+            addresses: roster.own_addresses(),
             generation: 0,
             is_removed: false,
         };
         roster.peer_sites().filter(|site| site.name != asking).cloned().chain([own]).collect()
     }
 
+    /// The peer site of which the caller is a full node.
+    fn peer_site(&self, caller: Option<&Caller>) -> Result<ReplicationSite, RosterRefusal> {
+        let is_callers =
+            |peer: &ReplicationSite| caller.is_some_and(|caller| caller.identity.site == peer.name);
+        let found = self.node.roster.peer_sites().into_iter().find(is_callers);
+        found.ok_or_else(|| RosterRefusal::Impossible("the caller is not a peer of that site".to_owned()))
+    }
+
+    async fn move_site(&self, caller: Option<Caller>, addresses: Vec<String>) -> Result<(), RosterRefusal> {
+        let name = self.peer_site(caller.as_ref())?.name;
+        let known = self.node.roster.current().and_then(|roster| roster.site(&name).cloned());
+        if known.is_none_or(|known| known.addresses == addresses) {
+            return Ok(());
+        }
+
+        tracing::info!(target: replication::AUDIT, site = name, ?addresses, "a peer site has new addresses");
+        let edit = move |roster: &mut Roster| {
+            roster.move_site(&name, &addresses);
+            Ok(())
+        };
+        self.node.change_roster(edit).await
+    }
+
+    async fn answer(&self, caller: Option<Caller>, question: &Question) -> Result<Answer, RosterRefusal> {
+        let peer = self.peer_site(caller.as_ref())?;
+        let answer = question.answer_for(Arc::clone(&self.node), &peer).await;
+        answer.map_err(|error| RosterRefusal::Impossible(error.message))
+    }
+
     fn describe(&self, caller: Option<Caller>) -> Result<Description, RosterRefusal> {
         let unknown =
             || RosterRefusal::Impossible("the caller does not belong to this site or to a peer".to_owned());
-        let Caller { identity, public_key, expiry } = caller.ok_or_else(unknown)?;
         let roster = self.node.roster.current();
 
-        if let Some(peer) = self.node.roster.peer_sites().iter().find(|peer| peer.name == identity.site) {
+        if let Ok(peer) = self.peer_site(caller.as_ref()) {
             return Ok(Description {
                 sites: roster.map(|roster| self.sites_for(&roster, &peer.name)).unwrap_or_default(),
-                settings: settings::for_site(&self.node.config, peer),
+                settings: settings::for_site(&self.node.config, &peer),
+                is_caller_unreachable: !self
+                    .node
+                    .replicator
+                    .links()
+                    .any(|(site, is_up, _)| site == peer.name && is_up),
                 ..Description::default()
             });
         }
 
+        let Caller { identity, public_key, expiry } = caller.ok_or_else(unknown)?;
         let roster = roster.ok_or_else(unknown)?;
+        if roster.site(&identity.site).is_some_and(|site| site.is_removed) {
+            return Ok(Description { is_caller_removed: true, ..Description::default() });
+        }
+
         let is_arbiter =
             identity.is_arbiter() && roster.member(identity.node).is_some_and(|member| member.is_arbiter);
         if identity.home_site() != self.node.config.cluster.site || !(identity.is_edge() || is_arbiter) {

@@ -1,5 +1,5 @@
-//! Applies the roster to a running node. The leader also makes joining members voters, and keeps the addresses of the
-//! peer sites up to date.
+//! Applies the roster to a running node. The leader also makes joining members voters, and exchanges addresses with the
+//! peer sites.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::{Misconfigured, peer_listener};
 use crate::context::NodeContext;
 use crate::frontend::key_files::KeyFiles;
-use crate::roster::messages::describe;
+use crate::roster::messages::{Patience, Request, ask_site, describe};
 use crate::roster::store::{self, RosterStore};
 use crate::roster::{Member, Roster};
 use crate::volume::startup_check;
@@ -97,18 +97,23 @@ async fn apply_changes(node: &Arc<NodeContext>, ended: &watch::Receiver<bool>) {
     }
 }
 
-async fn apply(node: &Arc<NodeContext>, roster: &Roster, ended: &watch::Receiver<bool>) -> Result<()> {
-    let config = roster.complete(&node.roster.file);
+/// Gives the members' present addresses to all that call them.
+pub(super) fn apply_members(node: &NodeContext) {
+    let config = node.roster.config();
     node.locking.set_members(peer_listener::addresses(&config), peer_listener::arbiter(&config));
     for member in config.cluster.member.iter() {
         node.services.router.update_address(member.id, &member.peer);
     }
+}
 
+async fn apply(node: &Arc<NodeContext>, roster: &Roster, ended: &watch::Receiver<bool>) -> Result<()> {
     {
         let _one_at_a_time = TRUST_CHANGE.lock();
-        roster.trust_peers(&node.roster.file, &node.node_tls)?;
+        apply_members(node);
+        roster.trust_peers(&node.roster.applied(), &node.node_tls)?;
     }
 
+    let config = roster.complete(&node.roster.applied());
     let replicator = Arc::clone(&node.replicator);
     let runtime = tokio::runtime::Handle::current();
     let set_peers = move || {
@@ -171,11 +176,23 @@ async fn ask_peers(node: &NodeContext) {
         let Some(roster) = node.roster.current().filter(|_| leads(node)) else { continue };
 
         for peer in roster.peer_sites() {
-            let Some(told) = describe(&node.node_tls, &peer.name, &peer.addresses).await else { continue };
+            // An address in the file may be the only one that answers.
+            let configured = node.roster.peer_sites().into_iter().find(|site| site.name == peer.name);
+            let addresses = configured.map_or_else(|| peer.addresses.clone(), |site| site.peers);
+            let announce = Request::Announce { addresses: roster.own_addresses() };
+            // Release 0.3.0 does not know the request.
+            let _ = ask_site::<()>(&node.node_tls, &peer.name, &addresses, &announce, Patience::BRIEF).await;
+
+            let Some(told) = describe(&node.node_tls, &peer.name, &addresses).await else { continue };
             let name = peer.name.clone();
             let store = Arc::clone(&node.roster);
             let learn = move |roster: &mut Roster| {
                 roster.learn_from(&name, &told.sites, &store.file);
+                if told.is_caller_removed {
+                    roster.removed_by.insert(name.clone());
+                } else {
+                    roster.removed_by.remove(&name);
+                }
                 Ok(())
             };
             if let Err(why) = node.change_roster(learn).await {

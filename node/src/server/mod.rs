@@ -8,26 +8,33 @@
 //!   commands finish. It makes everything durable, completes the write-back and exits with status 0.
 
 pub mod admin;
+pub(crate) mod apply_settings;
 pub mod backup_options;
+mod check_settings;
 pub mod cluster_log;
 mod control;
 pub mod databases;
 pub mod edge_service;
 mod enrolment;
 pub mod follow_roster;
+pub(crate) mod follow_settings;
 pub mod http;
 pub(crate) mod join_site;
 pub(crate) mod mark_restored;
 pub mod options;
 pub mod peer_listener;
+pub(crate) mod preflight;
 pub mod privileges;
 mod quota_policy;
 pub mod rebuild_cluster;
 pub mod reload;
+mod reload_plan;
+pub(crate) mod reload_socket;
+pub(crate) mod restart;
 pub mod same_tree;
 pub mod search_options;
 pub mod share_volume;
-pub(crate) mod shared_settings;
+mod shared_settings;
 pub(crate) mod shutdown;
 pub mod sockets;
 pub mod startup;
@@ -88,6 +95,8 @@ use crate::server::peer_listener::PeerHandlers;
 use crate::server::sockets::{Sockets, StdListener};
 use crate::services::private_index::PrivateIndexes;
 use crate::services::{LastLogin, LocalSharedQueue, Services};
+use crate::settings::node_file::NodeFile;
+use crate::settings::running::RunningSettings;
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::ballast::Ballast;
@@ -111,7 +120,30 @@ const WARNING_TIMEOUT: Duration = Duration::from_secs(120);
 #[error("{0}")]
 pub struct Misconfigured(String);
 
+/// Why a node has stopped without a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    Terminated,
+    Interrupted,
+    /// Its supervisor is to start it again.
+    ForRestart,
+}
+
+impl Stop {
+    fn cause(self) -> &'static str {
+        match self {
+            Self::Terminated => "SIGTERM",
+            Self::Interrupted => "SIGINT",
+            Self::ForRestart => "roost cluster restart",
+        }
+    }
+}
+
 impl Misconfigured {
+    pub(crate) fn of_all(errors: Vec<String>) -> Self {
+        Self(errors.join("\n"))
+    }
+
     pub(crate) fn of(error: anyhow::Error) -> Self {
         Self(format!("{error:#}"))
     }
@@ -123,7 +155,7 @@ pub(crate) async fn serve(
     sockets: Sockets,
     hangup: Signal,
     runner: &'static dyn CommandRunner,
-) -> Result<()> {
+) -> Result<Stop> {
     let node =
         Node::start_on(Arc::new(disk(&config)?), config, config_file, sockets, Ownership::OfMembers, runner)
             .await?;
@@ -138,14 +170,14 @@ pub(crate) async fn serve(
         }
     };
     tracing::info!(
-        why = ended.as_ref().map_or("the coordination service stopped", |why| why),
+        why = ended.as_ref().map_or("the coordination service stopped", |stop| stop.cause()),
         "stopping: no new sessions"
     );
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     node.stop().await?;
     tracing::info!("stopped");
     // Exit with an error if the stop was not requested, so that the supervisor notices.
-    ended.map(drop).map_err(|why| anyhow::anyhow!("the coordination service stopped: {why}"))
+    ended.map_err(|why| anyhow::anyhow!("the coordination service stopped: {why}"))
 }
 
 /// Selects the source of account ownership.
@@ -224,11 +256,13 @@ impl Node {
         let (stop, stopping) = watch::channel(false);
         let (close, closing) = watch::channel(false);
         let (end, ended) = watch::channel(false);
-        let Sockets { protocols, http, peer: peers, admin, mount_stats, keys } = sockets;
+        let Sockets { protocols, http, peer: peers, admin, mount_stats, keys, file } = sockets;
         let keys = Arc::new(keys);
         let roster = follow_roster::open(config, Arc::clone(&disk), &keys)?;
         follow_roster::check_membership(&roster, &*disk)?;
         let config = roster.config();
+        let settings = follow_settings::at_start(file, &roster, &disk)?;
+        preflight::before_first_vote(&config, &keys)?;
         let node_tls = peer_listener::tls(&config, &*disk, &keys)?;
         roster.current().unwrap_or_default().trust_peers(&config, &node_tls)?;
         let certificates = options::tls(&config, &options::node_name(&config));
@@ -262,7 +296,7 @@ impl Node {
         time::trusted::resume(&*fs, &config.node.state_dir);
         let pool = Arc::new(Pool::start("account", workers(&config))?);
         let running = Arc::new(assemble(
-            (config, roster),
+            (config, roster, settings),
             config_file,
             metrics,
             fs,
@@ -316,13 +350,14 @@ fn delivery_filter(
     let names = protocols::names(config);
     let sharing = protocols::sharing(&config.acl).unwrap_or_default();
 
-    let mut filter = Filter::new(config, &name, names, sharing, volume, dicts.clone(), programs)?;
+    let mut filter = Filter::new(config, &name, names, sharing, volume, dicts.clone(), programs)
+        .map_err(Misconfigured::of)?;
     filter.hooks = hooks;
     Ok(filter)
 }
 
 fn assemble(
-    (config, roster): (Config, Arc<RosterStore>),
+    (config, roster, settings): (Config, Arc<RosterStore>, RunningSettings),
     config_file: PathBuf,
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
@@ -362,6 +397,7 @@ fn assemble(
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
         metrics: Arc::clone(&metrics),
         takeovers: TakeOvers::default(),
+        revocations: Arc::default(),
         monitor: Arc::clone(&watch),
         threads: Arc::clone(&threads),
         directory: Arc::clone(&directory),
@@ -382,6 +418,7 @@ fn assemble(
         backups: backup_options::backups(&config, &keys, spool.encoding())?,
         standby: Arc::clone(&shared.standby),
         sharing: shared.sharing.clone(),
+        revocations: Arc::clone(&shared.revocations),
         registry: Registry::new(shared, Arc::clone(pool)),
         spool,
         threads,
@@ -392,7 +429,7 @@ fn assemble(
         shares: crate::budgets::shares::Shares::new(&config.limits, metrics.budget_waits.clone()),
         sessions_per_user_max: config.limits.connections_per_user as usize,
         recipient_delimiter: config.mail.recipient_delimiter.clone(),
-        quotas: options::quotas(&config).map_err(Misconfigured::of)?,
+        quotas: options::quotas(&config).map_err(Misconfigured::of)?.into(),
         last_login: LastLogin::new(&config.auth, &dicts),
         dicts,
         filter,
@@ -410,6 +447,8 @@ fn assemble(
         config,
         roster,
         config_file,
+        settings,
+        restart: Default::default(),
         metrics,
         services: services.into_shared(),
         locking,
@@ -525,6 +564,7 @@ fn start_tasks(
         ended.clone(),
     ));
     tokio::spawn(crate::admin::backup::schedule::run(Arc::clone(running), stopping.clone()));
+    tokio::spawn(crate::admin::revocation::follow(Arc::clone(running), ended.clone()));
     tokio::spawn(report::sample(Arc::clone(running), ended.clone()));
 
     if running.balances {
@@ -554,6 +594,7 @@ fn start_tasks(
     tokio::spawn(follow_addresses(running.locking.clone(), running.services.router.clone()));
     if config.can_invite() {
         tokio::spawn(follow_roster::run(Arc::clone(running), ended.clone()));
+        tokio::spawn(follow_settings::run(Arc::clone(running), ended.clone()));
     }
     Ok(())
 }
@@ -627,23 +668,24 @@ async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }
 
-/// Completes on SIGTERM, SIGINT or a permanent failure of the coordination service, and reloads on SIGHUP.
+/// Completes on SIGTERM, SIGINT, a restart or a permanent failure of the coordination service, and reloads on SIGHUP.
 /// The handlers are installed by this call, before the first poll.
 fn wait_for_shutdown(
     running: &Arc<NodeContext>,
     mut hangup: Signal,
-) -> impl Future<Output = Result<&'static str, String>> {
+) -> impl Future<Output = Result<Stop, String>> {
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     async move {
         let (Ok(mut terminate), Ok(mut interrupt)) = signals else {
             tracing::error!("cannot listen to signals");
-            return Ok("no signals");
+            return Ok(Stop::Terminated);
         };
 
         loop {
             tokio::select! {
-                _ = terminate.recv() => return Ok("SIGTERM"),
-                _ = interrupt.recv() => return Ok("SIGINT"),
+                _ = terminate.recv() => return Ok(Stop::Terminated),
+                _ = interrupt.recv() => return Ok(Stop::Interrupted),
+                () = running.restart.notified() => return Ok(Stop::ForRestart),
                 _ = hangup.recv() => crate::server::reload::reload(running),
                 why = running.locking.stopped() => {
                     tracing::error!(why, "the coordination service stopped: nothing can be acknowledged any more");
@@ -654,15 +696,7 @@ fn wait_for_shutdown(
     }
 }
 
-/// Loads a configuration file. Fails with one message per error.
+/// Loads a node's configuration, with the site's settings that it has taken. Fails with one message per error.
 pub fn load_config(file: &Path) -> Result<Config, Vec<String>> {
-    let text =
-        DiskFs::new().read(file, 1 << 20).map_err(|error| vec![error.to_string()]).and_then(|bytes| {
-            String::from_utf8(bytes).map_err(|error| {
-                let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
-                let line = 1 + valid.filter(|byte| **byte == b'\n').count();
-                vec![format!("{}:{line}: this line is not UTF-8; save the file as UTF-8", file.display())]
-            })
-        })?;
-    config::load(&text, file).map_err(|errors| errors.iter().map(ToString::to_string).collect())
+    NodeFile::read(file)?.load()
 }

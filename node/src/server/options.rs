@@ -6,7 +6,7 @@ use std::sync::Arc;
 use account::owner::ops::auto_create::ConfiguredMailbox;
 use account::owner::setup::Limits;
 use anyhow::Result;
-use auth::passdb::{ExternalOptions, UserSource};
+use auth::passdb::{ExternalOptions, SecretText, UserSource};
 use config::{Config, Purpose};
 use message::collation::Accents;
 use model::{MailboxName, SpecialUse};
@@ -127,6 +127,19 @@ pub fn user_source(
         Some(file) => anyhow::anyhow!("user database {}: {error}", file.display()),
         None => anyhow::anyhow!("user database: {error}"),
     })
+}
+
+/// The options of `auth`, with the passwords of static passdbs read from their files.
+pub fn auth(config: &Config, keys: &KeyFiles, decoy_secret: [u8; 32]) -> Result<auth::Options> {
+    let mut config = config.clone();
+    for entry in config.auth.passdb.0.iter_mut().chain(&mut config.auth.userdb.0) {
+        if let Some(config::ShownSecret(password)) = &mut entry.password {
+            let text = super::search_options::secret("auth.passdb.password", password, keys)?;
+            anyhow::ensure!(!text.is_empty() || entry.deny == Some(true), "auth.passdb.password is empty");
+            *password = SecretText::Inline(text);
+        }
+    }
+    Ok(config.auth_options(decoy_secret))
 }
 
 /// Opens the client of a dictionary. It connects when it is first used.

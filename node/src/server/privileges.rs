@@ -8,7 +8,8 @@ use anyhow::{Context, Result, bail};
 use config::Config;
 use nfs_compat::{DiskFs, Fs};
 use nix::unistd::{
-    Gid, Group, Uid, User, chown, getegid, geteuid, initgroups, setegid, seteuid, setgid, setgroups, setuid,
+    Gid, Group, Uid, User, chown, getegid, geteuid, getgroups, initgroups, setegid, seteuid, setgid,
+    setgroups, setuid,
 };
 
 use super::Misconfigured;
@@ -85,6 +86,21 @@ pub fn become_node(
         .context("mail.owner: cannot keep the right to change uids")
 }
 
+/// Runs `work` as the node's user, if this process is root.
+pub fn as_node<T>(run_as: Option<RunAs>, work: impl FnOnce() -> T) -> nix::Result<T> {
+    match run_as {
+        Some(run_as) => run_as.while_acting(work),
+        None => Ok(work()),
+    }
+}
+
+/// The owner of a directory as a value for `node.run_as`, unless that is root.
+pub fn user_of(directory: &Path) -> Option<String> {
+    let found = nix::sys::stat::stat(directory).ok().filter(|found| found.st_uid != 0)?;
+    let user = User::from_uid(found.st_uid.into()).ok().flatten();
+    Some(user.map_or_else(|| format!("{}:{}", found.st_uid, found.st_gid), |user| user.name))
+}
+
 impl RunAs {
     pub fn uid(self) -> u32 {
         self.uid.as_raw()
@@ -97,13 +113,23 @@ impl RunAs {
     /// Runs `work` as this user and then returns to root, because a file server may not trust root.
     pub fn while_acting<T>(self, work: impl FnOnce() -> T) -> nix::Result<T> {
         let group = getegid();
+        let groups = getgroups()?;
+        self.join_groups()?;
         setegid(self.gid)?;
         seteuid(self.uid)?;
         let outcome = work();
 
         seteuid(Uid::from_raw(0))?;
         setegid(group)?;
+        setgroups(&groups)?;
         Ok(outcome)
+    }
+
+    fn join_groups(self) -> nix::Result<()> {
+        match User::from_uid(self.uid)?.and_then(|user| CString::new(user.name).ok()) {
+            Some(name) => initgroups(&name, self.gid),
+            None => setgroups(&[self.gid]),
+        }
     }
 
     /// Makes this user the owner of a directory that is empty and owned by root, as a newly created one is.
@@ -126,11 +152,7 @@ impl RunAs {
     /// Permanently switches all threads to this user. The user's supplementary groups, such as `ssl-cert`,
     /// apply.
     pub fn drop_privileges(self) -> Result<()> {
-        let groups = match User::from_uid(self.uid)? {
-            Some(user) => initgroups(&CString::new(user.name)?, self.gid),
-            None => setgroups(&[self.gid]),
-        };
-        groups.context("cannot drop root's supplementary groups")?;
+        self.join_groups().context("cannot drop root's supplementary groups")?;
         setgid(self.gid).context("cannot drop root's group")?;
         setuid(self.uid).context("cannot drop root privileges")?;
         if setuid(Uid::from_raw(0)).is_ok() {

@@ -32,8 +32,9 @@ pub(super) async fn serve_connection(stream: Stream, node: Arc<NodeContext>) -> 
             Some(("size", value)) => size = value.parse().unwrap_or(0),
             Some(("protocol_state", value)) => is_rcpt = value.eq_ignore_ascii_case("RCPT"),
             None if text.trim_end().is_empty() => {
+                let config = node.roster.applied();
                 let action = if is_rcpt && !recipient.is_empty() {
-                    decide(&node, &recipient, size).await
+                    decide(&node, &config.quota, &recipient, size).await
                 } else {
                     Ok("DUNNO")
                 };
@@ -58,8 +59,12 @@ pub(super) async fn serve_connection(stream: Stream, node: Arc<NodeContext>) -> 
     Ok(())
 }
 
-async fn decide<'a>(node: &'a Arc<NodeContext>, recipient: &str, size: u64) -> Result<&'a str, String> {
-    let actions = &node.config.quota;
+async fn decide<'a>(
+    node: &Arc<NodeContext>,
+    actions: &'a config::Quota,
+    recipient: &str,
+    size: u64,
+) -> Result<&'a str, String> {
     let record = match node.services.find_recipient(recipient, "quota-status").await {
         Ok(record) => record,
         Err(RecipientRefused::UnknownUser | RecipientRefused::BadAddress) => {
@@ -105,7 +110,7 @@ async fn usage(node: &Arc<NodeContext>, record: &UserRecord) -> Result<(Arc<Quot
     let context = AdminContext::in_process(Arc::clone(node));
     let usage = context.at_owner(&record.clone().into(), &GetQuota).await.map_err(|error| error.message)?;
     let bytes = usage.storage.limit;
-    let grace_bytes = node.services.quotas.grace(bytes);
+    let grace_bytes = node.services.quotas.read().grace(bytes);
     let quota = Quota { bytes, messages: usage.messages.limit, grace_bytes, ..Quota::default() };
     Ok((Arc::new(quota), usage.used()))
 }

@@ -10,21 +10,34 @@
 
 use std::sync::Arc;
 
+use anyhow::Result;
 use async_trait::async_trait;
-use config::{Config, LogLevel};
-use parking_lot::Mutex;
+use config::Config;
+use nfs_compat::DiskFs;
+use rpc::tls::NodeTls;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+use super::http::access::load_tokens;
+use super::reload_plan::{changed, live_part};
+use super::{follow_roster, options, peer_listener};
+use crate::accounts::quota::Quotas;
 use crate::admin::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::context::NodeContext;
-use crate::context::settings::keys;
-use crate::frontend::key_files::StaleFile;
-use crate::server::{load_config, peer_listener};
+use crate::context::tokens::Tokens;
+use crate::delivery::rules::DeliveryRules;
+use crate::frontend::key_files::{Copies, KeyFiles, StaleFile};
+use crate::frontend::tls;
+use crate::settings::keys::is_below_any;
+use crate::settings::node_file::NodeFile;
+use crate::settings::taken::TakenSettings;
 use crate::telemetry::logging;
 
+/// The limit on the files that root hands over, as JSON.
+pub(crate) const HANDED_BYTES_MAX: u32 = 64 << 20;
+
 /// The keys that changed in a reload.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reloaded {
     pub applied: Vec<String>,
     pub needs_restart: Vec<String>,
@@ -50,23 +63,42 @@ impl SiteOperation for ReloadConfig {
     const COMMAND: &str = "config reload";
 
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
-        let details = apply(&context.running).map_err(|errors| {
-            let message = format!("{}\nthe configuration stays as it was", errors.join("\n"));
-            AdminError::new(ErrorKind::Config, message)
-        })?;
-
-        let mut needs_restart = details.needs_restart.clone();
-        needs_restart.extend(details.stale_files.iter().map(|file| file.path().display().to_string()));
-        Ok(ReloadReply { applied: details.applied.clone(), needs_restart, details })
+        let handed = handed_files(context).await?;
+        Ok(apply(&context.running, &handed).map_err(|errors| refused(&errors))?.into())
     }
 }
 
-/// The current log level, if a reload has changed it.
-static LEVEL: Mutex<Option<LogLevel>> = Mutex::new(None);
+impl From<Reloaded> for ReloadReply {
+    fn from(details: Reloaded) -> Self {
+        let mut needs_restart = details.needs_restart.clone();
+        needs_restart.extend(details.stale_files.iter().map(|file| file.path().display().to_string()));
+        Self { applied: details.applied.clone(), needs_restart, details }
+    }
+}
+
+/// The command's input, which is empty unless root has run it.
+async fn handed_files(context: &AdminContext) -> Result<Copies, AdminError> {
+    let mut json = Vec::new();
+    while let Ok(Some(part)) = context.next_input().await {
+        json.extend_from_slice(&part);
+        if json.len() > HANDED_BYTES_MAX as usize {
+            return Err(AdminError::usage("the certificates and keys are too large"));
+        }
+    }
+
+    if json.is_empty() {
+        return Ok(Copies::default());
+    }
+    serde_json::from_slice(&json).map_err(|_| AdminError::usage("cannot read the certificates and keys"))
+}
+
+pub(crate) fn refused(errors: &[String]) -> AdminError {
+    AdminError::new(ErrorKind::Config, format!("{}\nthe configuration stays as it was", errors.join("\n")))
+}
 
 /// Reloads the configuration and logs the result.
 pub fn reload(running: &Arc<NodeContext>) {
-    match apply(running) {
+    match apply(running, &Copies::default()) {
         Ok(reloaded) => {
             tracing::info!(applied = ?reloaded.applied, "configuration reloaded");
             for file in reloaded.stale_files {
@@ -84,84 +116,127 @@ pub fn reload(running: &Arc<NodeContext>) {
     }
 }
 
-/// Reloads the configuration. Fails with the errors in the file.
-pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
-    let new = load_config(&running.config_file)?;
-    let _one_at_a_time = super::follow_roster::TRUST_CHANGE.lock();
-    let roster = running.roster.current().unwrap_or_default();
-    let renewed = peer_listener::renewed(&new, &roster, &*running.fs, &running.keys, &running.node_tls);
-    let renewed = renewed.map_err(|error| vec![format!("{error:#}")])?;
-    let tokens =
-        super::http::access::load_tokens(&new, &running.keys).map_err(|error| vec![format!("{error:#}")])?;
+/// Reloads the configuration. `handed` has the files that root has read for the node. Fails with the errors.
+pub fn apply(running: &NodeContext, handed: &Copies) -> Result<Reloaded, Vec<String>> {
+    let _one_at_a_time = follow_roster::TRUST_CHANGE.lock();
+    let file = NodeFile::read(&running.config_file)?;
+    let taken = file.taken()?;
+    let new = file.load_with(taken.as_ref())?;
 
-    let mut reloaded = Reloaded { stale_files: running.keys.stale(&new), ..Reloaded::default() };
-    if running.monitoring.tokens.replace(tokens) {
-        reloaded.applied.push("api.tokens".to_owned());
+    let loaded =
+        Loaded::of(running, &new, handed, taken.as_ref()).map_err(|error| vec![format!("{error:#}")])?;
+    let needs_restart = changed(&loaded.live, &new);
+    let applied = loaded.install(running);
+
+    let mut status = running.settings.status.lock();
+    status.needs_restart = needs_restart.clone();
+    if let Some(taken) = taken {
+        status.version = taken.version;
+        status.conflicts = taken.conflicts(&file);
     }
-
-    let mut level = LEVEL.lock();
-    if new.log.level != level.unwrap_or(running.config.log.level) && logging::set_level(new.log.level) {
-        *level = Some(new.log.level);
-        reloaded.applied.push("log.level".to_owned());
-    }
-
-    if let Some(certificate) = renewed {
-        running.node_tls.replace(&certificate);
-        tracing::info!(target: replication::AUDIT, "reloaded the certificates between nodes and the revocation list");
-        reloaded.applied.push("cluster.tls".to_owned());
-    }
-
-    running.replicator.set_bandwidth(&new.replication.site.0);
-    reloaded.needs_restart = changed(&running.roster.file, &new);
-    let is_limit = |key: &String| key.starts_with("replication.site[") && key.ends_with("bandwidth");
-    reloaded.applied.extend(reloaded.needs_restart.extract_if(.., |key| is_limit(key)));
-
-    let has_files = new.cluster.tls.ca.is_some();
-    let is_of_tls = |key: &str| {
-        (key.starts_with("cluster.tls.") && key != "cluster.tls.ca_key")
-            || (key.starts_with("replication.site[") && key.ends_with("].ca"))
-    };
-    let is_applied =
-        |key: &String| key == "log.level" || key.starts_with("api.tokens") || (has_files && is_of_tls(key));
-    reloaded.needs_restart.retain(|key| !is_applied(key));
-    Ok(reloaded)
+    *running.settings.file.lock() = Some(Arc::new(file));
+    Ok(Reloaded { applied, needs_restart, stale_files: running.keys.stale(&new, handed) })
 }
 
-/// Names of the keys that differ.
-fn changed(old: &Config, new: &Config) -> Vec<String> {
-    let auth_differs = old.auth != new.auth;
-    let old = keys(old);
-    let new = keys(new);
-    let mut names: Vec<_> =
-        old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).cloned().collect();
-    // Secrets are hidden in the compared text.
-    if auth_differs && !names.iter().any(|name| name.starts_with("auth.")) {
-        names.push("auth".to_owned());
-    }
-    names.sort();
-    names.dedup();
-    names
+/// All that a reload replaces, ready for use.
+struct Loaded {
+    live: Config,
+    renewals: Copies,
+    has_new_certificate: bool,
+    node_tls: Option<NodeTls>,
+    tokens: Option<Tokens>,
+    quotas: Quotas,
+    rules: DeliveryRules,
 }
 
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
+impl Loaded {
+    fn of(
+        running: &NodeContext,
+        new: &Config,
+        handed: &Copies,
+        taken: Option<&TakenSettings>,
+    ) -> Result<Self> {
+        let old = running.roster.applied();
+        let mut live = live_part(&old, new);
+        let renewals = running.keys.renewals(new, handed);
+        let keys = Arc::new(running.keys.with(&renewals));
 
-    use super::*;
+        let tokens = match load_tokens(new, &keys) {
+            // The site's settings can name a file that this node can read only from its next start on.
+            Err(_) if taken.is_some() && (old.api != new.api || old.metrics != new.metrics) => {
+                live.api.tokens = old.api.tokens.clone();
+                None
+            }
+            tokens => Some(tokens?),
+        };
 
-    fn config(text: &str) -> Config {
-        config::load(text, Path::new("/etc/roost/roost.toml")).unwrap()
+        let filter = &running.services.filter;
+        let rules = if live.sieve == old.sieve {
+            filter.rules_with_same_scripts(&live)
+        } else {
+            DeliveryRules::read(&live, Arc::clone(&running.fs))?
+        };
+
+        let roster = running.roster.current().unwrap_or_default();
+        Ok(Self {
+            has_new_certificate: check_renewed_certificates(&old, &renewals, &keys)?,
+            node_tls: peer_listener::renewed(new, &roster, &*running.fs, &keys, &running.node_tls)?,
+            quotas: options::quotas(&live)?,
+            live,
+            renewals,
+            tokens,
+            rules,
+        })
     }
 
-    #[test]
-    fn every_key_that_differs_is_named() {
-        let old = config(
-            "[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n[listen]\nimap = [\"127.0.0.1:1\"]\n",
-        );
-        let new = config(
-            "[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"others\"\n[log]\nlevel = \"debug\"\n",
-        );
-        assert_eq!(changed(&old, &new), ["auth.passdb[0].path", "listen.imap", "log.level"]);
-        assert_eq!(changed(&old, &old.clone()), Vec::<String>::new());
+    /// Returns the keys that have changed.
+    fn install(self, running: &NodeContext) -> Vec<String> {
+        let old = running.roster.applied();
+        let mut applied = changed(&old, &self.live);
+        // What these name can change too, so they are reported by their effect.
+        applied.retain(|key| !is_below_any(key, "api.tokens cluster.tls") && !key.ends_with("].ca"));
+
+        running.keys.renew(self.renewals);
+        if self.has_new_certificate {
+            applied.push("tls".to_owned());
+        }
+        if self.tokens.is_some_and(|tokens| running.monitoring.tokens.replace(tokens)) {
+            applied.push("api.tokens".to_owned());
+        }
+        if let Some(certificate) = self.node_tls {
+            running.node_tls.replace(&certificate);
+            tracing::info!(target: replication::AUDIT, "reloaded the certificates between nodes and the revocation list");
+            applied.push("cluster.tls".to_owned());
+        }
+
+        if self.live.log.level != old.log.level {
+            logging::set_level(self.live.log.level);
+        }
+        *running.services.quotas.write() = self.quotas;
+        running.services.filter.set_rules(self.rules);
+        running.replicator.set_bandwidth(&self.live.replication.site.0);
+
+        let has_moved_member = self.live.cluster.member != old.cluster.member;
+        running.roster.set_applied(self.live);
+        if has_moved_member {
+            follow_roster::apply_members(running);
+        }
+
+        applied.sort();
+        applied
     }
+}
+
+/// Returns whether a certificate for clients is among the renewals. Fails if it cannot be used.
+pub(crate) fn check_renewed_certificates(
+    config: &Config,
+    renewals: &Copies,
+    keys: &Arc<KeyFiles>,
+) -> Result<bool> {
+    let is_renewed = config.named_files().iter().any(|file| file.key == "tls" && renewals.has(file.path));
+    if is_renewed {
+        let certificates = options::tls(config, &options::node_name(config));
+        tls::acceptor(&certificates, Arc::new(DiskFs::new()), Arc::clone(keys))?;
+    }
+    Ok(is_renewed)
 }

@@ -16,6 +16,7 @@ use nix::unistd::{Gid, Group, Uid, User, chown};
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{BoundListener, bind_ipv6_only, bind_tcp, bind_unix};
 use crate::server::privileges::RunAs;
+use crate::settings::node_file::NodeFile;
 
 /// The listening sockets, and other resources that must be opened before privileges are dropped.
 pub struct Sockets {
@@ -27,7 +28,9 @@ pub struct Sockets {
     /// Only a full node has one.
     pub admin: Option<UnixListener>,
     pub mount_stats: Option<MountStats>,
+    /// [`Self::bind`] leaves these two empty.
     pub keys: KeyFiles,
+    pub file: Option<NodeFile>,
 }
 
 /// A bound socket that is not yet registered with the async runtime.
@@ -71,8 +74,15 @@ impl Sockets {
         let admin = config.is_full_node().then(|| unix(&config.node.admin_socket, run_as));
         let admin = admin.transpose().context("node.admin_socket")?;
 
-        let keys = KeyFiles::copy(config);
-        Ok(Self { protocols, http, peer, admin, mount_stats: MountStats::open(), keys })
+        Ok(Self {
+            protocols,
+            http,
+            peer,
+            admin,
+            mount_stats: MountStats::open(),
+            keys: KeyFiles::default(),
+            file: None,
+        })
     }
 }
 

@@ -10,7 +10,7 @@ use auth::variables::Template;
 
 use crate::file::Reader;
 use crate::section::{Section as _, section};
-use crate::value::{DatabaseUrl, Driver, Mechanism};
+use crate::value::{DatabaseUrl, Driver, Mechanism, ShownSecret};
 
 section! {
     /// `[[auth.passdb]]` and `[[auth.userdb]]`
@@ -25,8 +25,8 @@ section! {
         /// The scheme of hashes without a {SCHEME} prefix. Defaults to CRYPT, which detects the
         /// algorithm from the hash.
         default_scheme: Option<String> = None,
-        /// static: the password of all users, in plain text or as {SCHEME}hash.
-        password: Option<String> = None,
+        /// static: the password of all users, in plain text or as {SCHEME}hash, or "file:PATH" or "env:NAME".
+        password: Option<ShownSecret> = None,
         /// static: the list of users. If unset, any user name is accepted.
         users: Option<Vec<String>> = None,
         /// If `true`, the users of this passdb may log in as any user, but not as themselves.
@@ -206,9 +206,10 @@ pub(super) fn check(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
 
     if needed.contains(&"password") && entry.deny != Some(true) {
         let password = format!("{path}.password");
-        match entry.password.as_deref().unwrap_or_default() {
-            "" => reader.complain_at(&password, "static needs password = \"...\""),
-            text => {
+        match entry.password.as_ref().map_or(Some(""), ShownSecret::inline) {
+            None => {}
+            Some("") => reader.complain_at(&password, "static needs password = \"...\""),
+            Some(text) => {
                 if let Err(error) = StoredPassword::parse(text, Scheme::Plain) {
                     reader.complain_at(&password, error.to_string());
                 }

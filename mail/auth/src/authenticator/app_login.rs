@@ -58,7 +58,7 @@ impl Authenticator {
             return Ok(Some(LoginOutcome::Disabled));
         }
         tracing::info!(user, label = stored.label, "app password accepted");
-        Ok(Some(LoginOutcome::Ok(record)))
+        Ok(Some(LoginOutcome::Ok(UserRecord { app_password: Some(stored.id()), ..record })))
     }
 
     /// Whether an app password would open `owner`'s account for a service, under `name` or the owner's own name.

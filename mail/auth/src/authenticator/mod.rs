@@ -33,7 +33,7 @@ use parking_lot::{Mutex, MutexGuard};
 use thread_safe::ThreadSafe;
 use tokio::sync::Semaphore;
 
-use crate::app_password::FetchPasswords;
+use crate::app_password::{AppPasswordId, FetchPasswords};
 use crate::mechanism::Mechanism;
 use crate::passdb::{
     AccountStorage, DatabaseRules, ExternalOptions, ListedUser, Lookup, Network, PassdbEntry,
@@ -183,6 +183,8 @@ pub struct UserRecord {
     pub mail: Option<String>,
     /// The extra fields from the user database, including those with the `userdb_` prefix.
     pub extra: BTreeMap<String, String>,
+    /// Set if the record is the result of a login with an app password.
+    pub app_password: Option<AppPasswordId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -582,7 +584,7 @@ fn admits(entry: &PassdbEntry, facts: &LoginContext) -> bool {
 
 fn record(entry: PassdbEntry) -> UserRecord {
     let PassdbEntry { user, account, home, mail, extra, .. } = entry;
-    UserRecord { user, account, home, mail, extra }
+    UserRecord { user, account, home, mail, extra, app_password: None }
 }
 
 /// Logs a login attempt. The user name is untrusted input, so it is quoted and truncated.

@@ -115,6 +115,7 @@ pub struct RegistryContext {
     pub observe_us: u64,
     pub metrics: Arc<Metrics>,
     pub takeovers: TakeOvers,
+    pub revocations: Arc<observers::revocations::Revocations>,
     pub monitor: Arc<VolumeMonitor>,
     pub threads: Arc<IoPool>,
     pub directory: Arc<AccountDirectory>,
@@ -581,6 +582,9 @@ impl Account {
                 lane = Lane::Live;
             }
             let changed = held.as_ref().is_none_or(|held| !Arc::ptr_eq(held, &new));
+            if let Some(held) = held.as_ref().filter(|_| changed) {
+                self.shared.revocations.compare(&self.user, held, &new);
+            }
             *held = Some(new);
             changed
         });

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
+use auth::app_password::AppPasswordId;
 use model::AccountId;
 use model::ownership::OwnerNode;
 use parking_lot::{Mutex, MutexGuard};
@@ -15,6 +17,10 @@ use session::SessionActivity;
 use tokio::sync::watch;
 
 use crate::cluster::departures::HandoverNotice;
+
+/// Longer than a login takes, and than JMAP remembers one.
+const REVOKED_REMEMBERED_FOR: Duration = Duration::from_secs(120);
+const REVOKED: &str = "the app password was revoked";
 
 /// A signal that a session must end or move.
 #[derive(Clone, Debug, Default)]
@@ -69,6 +75,9 @@ pub struct SessionTable {
     sessions: Mutex<BTreeMap<u64, Entry>>,
     /// Changed only while `sessions` is locked.
     counts: Mutex<HashMap<SessionLimitKey, usize>>,
+    /// For logins that were checked before the revocation, and have no session yet.
+    revoked: Mutex<HashMap<AppPasswordId, Instant>>,
+    logins_version: AtomicU64,
 }
 
 /// The limit that a session counts against.
@@ -94,6 +103,8 @@ struct Entry {
     end: watch::Sender<SessionSignal>,
     /// The account, and its owner when the session began to use it.
     account: Option<(AccountId, OwnerNode)>,
+    /// Known only to the node that has checked the login.
+    app_password: Option<AppPasswordId>,
 }
 
 /// A session's entry in the table. Dropping the handle removes the entry.
@@ -140,7 +151,7 @@ impl SessionTable {
 
         let mut sessions = self.lock();
         self.recount(None, SessionLimitKey::of(&who));
-        sessions.insert(number, Entry { who, end: sender, account: None });
+        sessions.insert(number, Entry { who, end: sender, account: None, app_password: None });
         drop(sessions);
         SessionRegistration { sessions: Arc::clone(self), number, end }
     }
@@ -223,6 +234,45 @@ impl SessionTable {
         count
     }
 
+    /// Records the app password of a session's latest login. `session` is [`SessionRegistration::id`].
+    pub fn set_app_password(&self, session: &str, password: Option<AppPasswordId>) {
+        let number = session.rsplit('-').next().and_then(|number| u64::from_str_radix(number, 16).ok());
+        let mut sessions = self.lock();
+        let Some(entry) = number.and_then(|number| sessions.get_mut(&number)) else { return };
+
+        entry.app_password = password;
+        if password.is_some_and(|password| self.is_revoked(password)) {
+            entry.end.send_replace(SessionSignal::Kicked(REVOKED));
+        }
+    }
+
+    /// Ends the sessions that have logged in with an app password.
+    pub fn revoke(&self, password: AppPasswordId) {
+        {
+            let mut revoked = self.revoked.lock();
+            revoked.retain(|_, since| since.elapsed() < REVOKED_REMEMBERED_FOR);
+            revoked.insert(password, crate::time::now());
+        }
+        for entry in self.lock().values().filter(|entry| entry.app_password == Some(password)) {
+            entry.end.send_replace(SessionSignal::Kicked(REVOKED));
+        }
+    }
+
+    /// Whether an app password has just been revoked.
+    pub fn is_revoked(&self, password: AppPasswordId) -> bool {
+        self.revoked.lock().get(&password).is_some_and(|since| since.elapsed() < REVOKED_REMEMBERED_FOR)
+    }
+
+    /// A login that was checked under an earlier version must be checked again.
+    pub fn logins_version(&self) -> u64 {
+        self.logins_version.load(Ordering::Acquire)
+    }
+
+    /// Covers the clients that have no connection open.
+    pub fn forget_logins(&self) {
+        self.logins_version.fetch_add(1, Ordering::AcqRel);
+    }
+
     /// Edits a session's entry and updates the limit counters.
     fn edit(&self, number: u64, change: impl FnOnce(&mut LiveSessionInfo)) {
         if let Some(entry) = self.lock().get_mut(&number) {
@@ -283,6 +333,7 @@ impl SessionRegistration {
         });
         if let Some(entry) = self.sessions.lock().get_mut(&self.number) {
             entry.account = None;
+            entry.app_password = None;
             entry.end.send_replace(SessionSignal::None);
         }
     }

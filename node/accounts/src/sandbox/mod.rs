@@ -6,7 +6,7 @@ mod paths;
 pub mod uids;
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
 use config::Config;
@@ -15,9 +15,9 @@ use landlock::{
     path_beneath_rules,
 };
 
-static LIMITS_PATHS: AtomicBool = AtomicBool::new(false);
+static IN_FORCE: OnceLock<Confinement> = OnceLock::new();
 
-#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Confinement {
     Off,
@@ -41,10 +41,18 @@ impl Confinement {
         }
     }
 
+    /// What applies to this process, if it is a node.
+    pub fn in_force() -> Option<Self> {
+        IN_FORCE.get().copied()
+    }
+
     pub fn description(self) -> &'static str {
         match self {
             Self::Off => "off, because node.sandbox is false",
-            Self::NoLandlock => "no_new_privs only, because the kernel lacks Landlock version 2 (Linux 5.19)",
+            Self::NoLandlock => {
+                "no_new_privs only, because the kernel lacks Landlock version 2 (Linux 5.19), or a system call \
+                 filter forbids it"
+            }
             Self::AnyPath => {
                 "no_new_privs, and Landlock forbids execution; node.sandbox = true also limits the paths"
             }
@@ -55,8 +63,13 @@ impl Confinement {
 
 /// `read` returns the text of a configuration file, even if only root may read it.
 pub fn confine(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> String) -> Result<()> {
-    let confinement = Confinement::of(config);
-    tracing::info!("sandbox: {}", confinement.description());
+    let confinement = *IN_FORCE.get_or_init(|| Confinement::of(config));
+    if confinement == Confinement::NoLandlock {
+        tracing::warn!("sandbox: {}", confinement.description());
+    } else {
+        tracing::info!("sandbox: {}", confinement.description());
+    }
+
     let allowed = match confinement {
         Confinement::Off => return Ok(()),
         Confinement::NoLandlock => return Ok(nix::sys::prctl::set_no_new_privs()?),
@@ -78,14 +91,15 @@ pub fn confine(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> Stri
             all & !(AccessFs::Execute | AccessFs::MakeChar | AccessFs::MakeBlock),
         ))?
         .restrict_self()?;
-    LIMITS_PATHS.store(confinement == Confinement::ConfiguredPaths, Ordering::Relaxed);
     Ok(())
 }
 
 /// Adds advice to an error that the sandbox may have caused.
 pub fn explain(error: impl std::fmt::Display) -> String {
     let text = error.to_string();
-    if LIMITS_PATHS.load(Ordering::Relaxed) && text.contains(nix::errno::Errno::EACCES.desc()) {
+    if Confinement::in_force() == Some(Confinement::ConfiguredPaths)
+        && text.contains(nix::errno::Errno::EACCES.desc())
+    {
         return text + "; if the path is outside mail.root, add it to node.sandbox_paths";
     }
     text

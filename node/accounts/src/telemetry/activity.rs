@@ -50,6 +50,9 @@ pub struct Activity {
     pub unix_ms: u64,
     pub kind: ActivityKind,
     pub node: u8,
+    /// Set if all sites were asked
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// The protocol, or "command"
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,

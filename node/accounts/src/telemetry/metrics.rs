@@ -103,6 +103,7 @@ pub struct Metrics {
     pub catalog_bytes: Gauge,
     pub site_up: Family<[(&'static str, String); 1], Gauge>,
     certificate_expiry: Family<[(&'static str, String); 1], Gauge>,
+    certificate_renewal: Family<[(&'static str, String); 1], Gauge>,
     pub indexed_searches: Counter,
     pub indexed_messages: Counter,
     pub index_errors: Counter,
@@ -172,6 +173,7 @@ impl Default for Metrics {
             catalog_bytes: Gauge::default(),
             site_up: Family::default(),
             certificate_expiry: Family::default(),
+            certificate_renewal: Family::default(),
             indexed_searches: Counter::default(),
             indexed_messages: Counter::default(),
             index_errors: Counter::default(),
@@ -209,9 +211,11 @@ impl Metrics {
         Self::with(Self::register_listeners)
     }
 
-    pub fn set_certificates(&self, expiries: Vec<(String, i64)>) {
-        for (name, expiry) in expiries {
-            self.certificate_expiry.get_or_create(&[("certificate", name)]).set(expiry);
+    pub fn set_certificates(&self, certificates: Vec<(String, rpc::validity::Validity)>) {
+        for (name, validity) in certificates {
+            let label = [("certificate", name)];
+            self.certificate_expiry.get_or_create(&label).set(validity.expiry);
+            self.certificate_renewal.get_or_create(&label).set(validity.renewal_deadline());
         }
     }
 
@@ -258,6 +262,8 @@ impl Metrics {
         );
         let help = "When a certificate expires: default, a name from tls.sni, or cluster";
         registry.register("certificate_expiry_timestamp_seconds", help, self.certificate_expiry.clone());
+        let help = "When a certificate's renewal is overdue: a quarter of its lifetime, and at most 14 days, before it expires";
+        registry.register("certificate_renewal_timestamp_seconds", help, self.certificate_renewal.clone());
     }
 
     pub fn register(&self, registry: &mut impl MetricSink) {

@@ -37,6 +37,21 @@ const SERVED_BYTES_MAX: u64 = 8192;
 #[error("mail.root or node.state_dir can lose mail: {0}")]
 pub struct UnsafeVolume(pub String);
 
+/// A later start can succeed without any change to the node.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NotMounted(String);
+
+/// Fails if the node has served a mail tree, and finds none.
+pub fn require_mounted(config: &Config) -> Result<(), NotMounted> {
+    let fs = DiskFs::new();
+    let is_empty = matches!(fs.exists(&store::paths::superblock(&config.mail.root)), Ok(false));
+    match check_mounted(&fs, config) {
+        Some(finding) if is_empty => Err(NotMounted(finding.to_string())),
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// Logs that startup is waiting for the volume, unless the returned guard is dropped in time.
 pub fn log_if_unresponsive(root: &Path) -> io::Result<mpsc::Sender<()>> {
     let (guard, examined) = mpsc::channel();

@@ -18,7 +18,7 @@ pub enum Topic {
     Mail,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct ListActivity {
     /// It need not exist, because that can be why a login fails.
     pub user: String,

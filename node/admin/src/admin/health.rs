@@ -59,17 +59,26 @@ impl SiteOperation for CheckSite {
     }
 }
 
-/// A finding for each reachable peer site that differs in a setting that must agree.
+/// A finding for each reachable peer site that has no link back, or differs in a setting that must agree.
 async fn compare_with_peers(running: &NodeContext) -> Vec<HealthFinding> {
     let mut peers = running.roster.peer_sites();
     peers.retain(|peer| running.replicator.links().any(|(site, is_up, _)| site == peer.name && is_up));
 
     let compare = |peer: config::ReplicationSite| async move {
         let theirs = describe(&running.node_tls, &peer.name, &peer.peers).await?;
+        let name = &peer.name;
+        if theirs.is_caller_unreachable {
+            return Some(HealthFinding::new(
+                HealthLevel::Degraded,
+                format!("site {name} cannot reach this site, so its changes do not arrive"),
+                "Run `roost replication status` there for the cause, and check its addresses for this site.",
+            ));
+        }
+
         let keys = settings::differing(&settings::for_site(&running.config, &peer), &theirs.settings)?;
         Some(HealthFinding::new(
             HealthLevel::Degraded,
-            format!("sites {} and {} differ in {keys}", running.config.cluster.site, peer.name),
+            format!("sites {} and {name} differ in {keys}", running.config.cluster.site),
             "Write the same at both sites, and restart the nodes that you change.",
         ))
     };

@@ -12,6 +12,7 @@
 pub mod accounts;
 pub mod acl;
 pub mod activity;
+pub mod all_sites;
 pub mod backup;
 pub mod cluster;
 mod context;
@@ -37,6 +38,7 @@ pub mod quota;
 pub mod relocation;
 pub mod rename;
 pub mod restore;
+pub mod revocation;
 pub mod routing;
 pub mod scripts;
 pub mod search;

@@ -1,5 +1,7 @@
 //! A user's app passwords, which are stored in the account.
 
+use std::sync::Arc;
+
 use account::Change;
 use account::api::metadata::Annotation;
 use account::handle::AccountHandle;
@@ -11,8 +13,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::revocation::EndAppSessions;
 use super::users::{OpenAccount, TargetUser};
-use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
+use super::{AccountOperation, AdminContext, AdminError, ErrorKind, SiteOperation as _};
 use crate::time;
 
 const PASSWORDS_MAX: usize = 100;
@@ -94,11 +97,14 @@ impl AccountOperation for RevokePassword {
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
-        if !stored(&one)?.iter().any(|known| known.label == self.label) {
+        let Some(password) = stored(&one)?.into_iter().find(|known| known.label == self.label) else {
             return Err(AdminError::new(ErrorKind::NotFound, format!("no app password {}", self.label)));
-        }
-
+        };
         store(&one, &self.label, None).await?;
+
+        // The commit has the same effect a moment later, which would be after this reply.
+        let end = EndAppSessions { user: user.name.clone(), app_password: password.id() };
+        end.run(&AdminContext::in_process(Arc::clone(&context.running))).await?;
         Ok(PasswordRevoked { revoked: self.label.clone() })
     }
 }

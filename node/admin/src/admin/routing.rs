@@ -25,14 +25,14 @@ const OWNER_WAIT: Duration = Duration::from_secs(15);
 /// Timeout for another node's reply to a fanned-out command.
 const NODE_REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) struct NodeReply<Part> {
-    pub(crate) node: u8,
-    pub(crate) result: Result<Part, AskError>,
+pub struct NodeReply<Part> {
+    pub node: u8,
+    pub result: Result<Part, AskError>,
 }
 
 /// Why another node gave no reply.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AskError {
+pub enum AskError {
     /// The node is starting, or its release lacks the operation.
     #[error("{0}")]
     Declined(String),
@@ -82,7 +82,7 @@ impl AdminContext {
     }
 
     /// Runs an operation on another node, however long it takes.
-    pub(crate) async fn at_node<O>(&self, node: u8, operation: &O) -> Result<O::Reply, AdminError>
+    pub async fn at_node<O>(&self, node: u8, operation: &O) -> Result<O::Reply, AdminError>
     where
         O: SiteOperation<Reply: DeserializeOwned>,
     {
@@ -101,7 +101,7 @@ impl AdminContext {
     }
 
     /// Asks all other nodes of the site concurrently. A node that is itself being asked asks nobody.
-    pub(crate) async fn ask_other_nodes<Part: DeserializeOwned>(
+    pub async fn ask_other_nodes<Part: DeserializeOwned>(
         &self,
         operation: &impl SiteOperation,
     ) -> Vec<NodeReply<Part>> {

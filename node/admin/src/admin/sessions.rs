@@ -1,4 +1,4 @@
-//! Lists and ends the live sessions on all nodes of the site.
+//! Lists and ends the live sessions on all nodes of the site. [`super::all_sites`] adds the peer sites.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::{AdminContext, AdminError, SiteOperation};
 use crate::cluster::sessions::{LiveSessionInfo, ProxyLink};
 use crate::context::NodeContext;
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct ListSessions {
     pub pattern: Option<String>,
 }
@@ -22,6 +22,9 @@ pub struct ListSessions {
 pub struct SessionEntry {
     pub session: String,
     pub node: u8,
+    /// Set if all sites were asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     pub protocol: String,
     pub user: Option<String>,
     pub remote: String,
@@ -64,6 +67,7 @@ impl ListSessions {
         let entry = |who: LiveSessionInfo| SessionEntry {
             session: who.session,
             node: running.config.node.id,
+            site: None,
             protocol: who.protocol.to_owned(),
             user: who.user,
             remote: who.remote.to_string(),
@@ -93,18 +97,27 @@ fn dedup_proxied(mut sessions: Vec<SessionEntry>) -> Vec<SessionEntry> {
     sessions
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct KickUser {
     /// A name or a pattern.
     pub user: String,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Default, Serialize, JsonSchema)]
 pub struct KickReply {
     pub kicked: usize,
     /// The nodes that may still have sessions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<u8>,
+    /// The peer sites that may still have sessions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable_sites: Vec<String>,
+}
+
+impl KickReply {
+    pub fn is_complete(&self) -> bool {
+        self.unreachable.is_empty() && self.unreachable_sites.is_empty()
+    }
 }
 
 /// One node's share of [`KickUser`].
@@ -135,7 +148,7 @@ impl SiteOperation for KickUser {
         if ended.is_empty() && unreachable.is_empty() && !is_pattern(&self.user) {
             context.find_user(&self.user).await?;
         }
-        Ok(KickReply { kicked: ended.len(), unreachable })
+        Ok(KickReply { kicked: ended.len(), unreachable, ..KickReply::default() })
     }
 }
 
@@ -147,6 +160,7 @@ impl KickUser {
     pub async fn on_this_node(&self, context: &AdminContext) -> EndedSessions {
         let live = &context.running.services.sessions;
         let me = context.running.config.node.id;
+        live.forget_logins();
         let sessions = live.list();
 
         let mut users = BTreeSet::new();

@@ -85,7 +85,7 @@ pub fn error_line(message: impl std::fmt::Display) -> String {
 }
 
 /// Collects the output of a command on another node. Fails with that command's error if it gave no reply.
-pub(super) async fn collect(mut replies: Replies) -> Result<Vec<u8>, AdminError> {
+pub async fn collect(mut replies: Replies) -> Result<Vec<u8>, AdminError> {
     let mut output = Vec::new();
     let mut errors = String::new();
     loop {

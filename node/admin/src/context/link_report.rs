@@ -68,6 +68,14 @@ impl NodeContext {
                 continue;
             }
             findings.extend(link_findings(&link, &evidence));
+            if self.roster.current().is_some_and(|roster| roster.removed_by.contains(&link.site)) {
+                let site = &link.site;
+                findings.push(HealthFinding::new(
+                    HealthLevel::Failing,
+                    format!("site {site} has removed this site, so mail that arrives here never reaches it"),
+                    &format!("Stop this site. To go on alone, run `roost replication remove {site} --yes`."),
+                ));
+            }
 
             let unsent = |why: &str| format!("not replicated to site {}: {why}", link.site);
             for one in &link.behind {

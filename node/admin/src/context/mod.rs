@@ -3,6 +3,7 @@
 
 mod backup_report;
 mod bucket_probe;
+pub mod contents;
 pub mod health;
 mod link_report;
 pub mod report;
@@ -24,6 +25,7 @@ use crate::frontend::key_files::KeyFiles;
 use crate::roster::store::RosterStore;
 use crate::roster::{Roster, RosterRefusal};
 use crate::services::Services;
+use crate::settings::running::RunningSettings;
 use crate::telemetry::metrics::Metrics;
 use crate::volume::monitor::VolumeMonitor;
 use report::Monitoring;
@@ -36,6 +38,9 @@ pub struct NodeContext {
     pub config: Config,
     pub roster: Arc<RosterStore>,
     pub config_file: PathBuf,
+    pub settings: RunningSettings,
+    /// Makes the node exit, so that its supervisor starts it again.
+    pub restart: tokio::sync::Notify,
     pub metrics: Arc<Metrics>,
     pub services: Arc<Services>,
     pub locking: Locking,

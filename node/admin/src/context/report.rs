@@ -8,17 +8,20 @@ use account::api::fencing::WatchedVolume;
 use locking::Role;
 use nfs_compat::{DiskFs, Fs};
 use parking_lot::Mutex;
+use rpc::validity::Validity;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::NodeContext;
 use super::bucket_probe::{BucketProbe, BucketState};
+use super::contents::ContentDigests;
 use super::tokens::Tokens;
 use super::verdict::{HealthFinding, HealthLevel};
+use super::{NodeContext, settings};
 use crate::accounts::Account;
 use crate::frontend::edge_protocol::EdgeStatus;
 use crate::frontend::tls::Resolver;
+use crate::sandbox::Confinement;
 use crate::telemetry::metrics::ByResult;
 use crate::time;
 
@@ -27,11 +30,13 @@ pub const SAMPLES: usize = 120;
 /// Replication is late when it is this far behind.
 pub const LAG_S_MAX: f64 = 60.0;
 const ARBITER: &str = "arbiter";
+const DRAINED: &str = "drained";
 const ACCOUNTS_MAX: usize = 20;
 /// A silent edge is reported for this long.
 const REMEMBER_S: i64 = 900;
 /// Shorter than the time that another node waits for this report.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
+const LINK_WAIT: Duration = Duration::from_millis(1500);
 const PROBE_POLL: Duration = Duration::from_millis(20);
 
 /// OpenAPI 3.0 cannot describe a tuple.
@@ -46,6 +51,8 @@ pub struct Monitoring {
     /// Since when each node or site has been down, as far as this process knows.
     down_since: Mutex<BTreeMap<String, i64>>,
     bucket: BucketProbe,
+    contents: Arc<ContentDigests>,
+    started_us: u64,
     /// Held while a scrape updates the verdict.
     pub(crate) refreshing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -78,6 +85,8 @@ pub struct NodeReport {
     pub volumes: Vec<VolumeReport>,
     #[schemars(with = "Pairs")]
     pub certificates: Vec<(String, i64)>,
+    /// By the certificate's name, the time from which its renewal is overdue.
+    pub renewal_deadlines: BTreeMap<String, i64>,
     pub sites: Vec<LinkReport>,
     /// Each edge, and the seconds since its last poll.
     #[schemars(with = "Pairs")]
@@ -89,6 +98,17 @@ pub struct NodeReport {
     pub history: VecDeque<HealthSample>,
     /// A digest of each setting that the nodes of a site must share.
     pub settings: BTreeMap<String, String>,
+    /// Digests of scripts, users and secrets. They would help to guess a secret, so they stay between the nodes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
+    pub contents: BTreeMap<String, String>,
+    /// The version of the site's settings that the node has taken, or 0.
+    pub settings_version: u64,
+    /// The voters that this node does not reach, or that do not reach it.
+    pub unlinked: Vec<u8>,
+    /// The start of the process, in UNIX microseconds.
+    pub started_us: u64,
+    pub sandbox: Option<Confinement>,
     /// Whether the node learns of members and sites that join by a token.
     pub follows_roster: bool,
 }
@@ -96,6 +116,19 @@ pub struct NodeReport {
 impl NodeReport {
     pub fn is_arbiter(&self) -> bool {
         self.role == ARBITER
+    }
+
+    pub fn is_drained(&self) -> bool {
+        self.role == DRAINED
+    }
+
+    /// Names what differs between the settings of two nodes.
+    pub(super) fn differences_from(&self, other: &Self) -> Option<String> {
+        if self.settings_version != other.settings_version {
+            return Some("the version of the site's settings".to_owned());
+        }
+        let keys = settings::differing(&self.settings, &other.settings);
+        keys.or_else(|| settings::differing(&self.contents, &other.contents))
     }
 }
 
@@ -126,6 +159,8 @@ impl Monitoring {
             history: Mutex::default(),
             down_since: Mutex::default(),
             bucket: BucketProbe::default(),
+            contents: Arc::default(),
+            started_us: time::unix_us(),
             refreshing: Arc::default(),
         }
     }
@@ -138,14 +173,40 @@ impl Monitoring {
 }
 
 impl NodeContext {
-    pub(crate) fn certificates(&self) -> Vec<(String, i64)> {
-        let mut expiries = self.monitoring.certificates.expiries();
+    pub(crate) fn certificates(&self) -> Vec<(String, Validity)> {
+        let mut all = self.monitoring.certificates.validities();
         if self.config.cluster.tls.certificate.is_some()
-            && let Some(expiry) = self.node_tls.expiry()
+            && let Some(validity) = self.node_tls.validity()
         {
-            expiries.push(("cluster".to_owned(), expiry));
+            all.push(("cluster".to_owned(), validity));
         }
-        expiries
+        all
+    }
+
+    async fn unlinked_voters(&self) -> Vec<u8> {
+        let voter = self.locking.voter();
+        let probe = |other: u8| async move {
+            // A busy node can miss one call.
+            let is_linked = async { voter.is_linked_with(other).await || voter.is_linked_with(other).await };
+            (tokio::time::timeout(LINK_WAIT, is_linked).await != Ok(true)).then_some(other)
+        };
+
+        let others =
+            self.locking.status().group.voters.into_iter().filter(|other| *other != self.config.node.id);
+        futures::future::join_all(others.map(probe)).await.into_iter().flatten().collect()
+    }
+
+    /// Empty if there is no node to compare them with, or if a file does not answer.
+    async fn content_digests(&self) -> BTreeMap<String, String> {
+        if self.locking.nodes().iter().filter(|node| !node.is_arbiter).count() < 2 {
+            return BTreeMap::new();
+        }
+
+        let digests = Arc::clone(&self.monitoring.contents);
+        let config = self.roster.applied();
+        let keys = Arc::clone(&self.keys);
+        let read = tokio::task::spawn_blocking(move || digests.unless_busy(&config, &keys));
+        tokio::time::timeout(PROBE_WAIT, read).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     pub(crate) fn volumes(&self) -> Vec<VolumeReport> {
@@ -240,15 +301,27 @@ impl NodeContext {
 
     pub async fn report(&self) -> NodeReport {
         let storage = self.services.registry.storage();
-        let (user_database, bucket, is_volume_probed, mut accounts, mut findings, backups) = tokio::join!(
+        let (
+            user_database,
+            bucket,
+            is_volume_probed,
+            mut accounts,
+            mut findings,
+            backups,
+            unlinked,
+            contents,
+        ) = tokio::join!(
             self.user_database_failure(),
             self.monitoring.bucket.state(storage.bucket.as_ref(), self.config.node.id, PROBE_WAIT),
             self.is_volume_probed(),
             self.troubled_accounts(),
             self.kept_accounts(),
             self.backup_findings(PROBE_WAIT),
+            self.unlinked_voters(),
+            self.content_digests(),
         );
         findings.extend(backups);
+        findings.extend(self.settings.status().findings(&self.name));
         for reason in self.config.ambiguous_periods() {
             findings.push(HealthFinding::new(
                 HealthLevel::Degraded,
@@ -302,6 +375,7 @@ impl NodeContext {
             .filter(|(_, silence)| *silence < REMEMBER_S)
             .collect();
         let history = self.monitoring.history.lock().clone();
+        let certificates = self.certificates();
         NodeReport {
             name: self.name.clone(),
             failure,
@@ -312,12 +386,24 @@ impl NodeContext {
             sessions: self.services.sessions.list().len(),
             is_full: self.services.registry.is_full(),
             volumes: self.volumes(),
-            certificates: self.certificates(),
+            certificates: certificates
+                .iter()
+                .map(|(name, validity)| (name.clone(), validity.expiry))
+                .collect(),
+            renewal_deadlines: certificates
+                .into_iter()
+                .map(|(name, validity)| (name, validity.renewal_deadline()))
+                .collect(),
             sites,
             edges,
             accounts,
             history,
-            settings: super::settings::for_nodes(&self.roster.config()),
+            settings: settings::for_nodes(&self.roster.config(), &self.config_file),
+            contents,
+            settings_version: self.settings.status().version,
+            unlinked,
+            started_us: self.monitoring.started_us,
+            sandbox: Confinement::in_force(),
             follows_roster: self.roster.ca.is_some(),
             ..NodeReport::default()
         }
@@ -331,7 +417,7 @@ impl NodeContext {
             let role = match node.role {
                 Role::Outside if id != self.config.node.id => return None,
                 Role::Leader | Role::Voter if node.is_arbiter => ARBITER,
-                _ if node.draining => "drained",
+                _ if node.draining => DRAINED,
                 Role::Leader => "leader",
                 Role::Voter => "voter",
                 Role::Learner | Role::Outside => "learner",

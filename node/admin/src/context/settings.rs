@@ -1,41 +1,80 @@
 //! Finds the settings that must agree between nodes or sites, and that differ. Only digests travel.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::LazyLock;
 
+use auth::passdb::SecretText;
 use config::{Config, ReplicationSite};
 use sha2::{Digest, Sha256};
+
+use crate::settings::keys::{is_below, must_agree};
 
 /// Keys, or tables of keys, that all sites must share.
 const AT_ALL_SITES: &str =
     "auth.default_realm retention acl.prefix acl.explicit_inbox acl.private_seen quirks.pop3_uidl_format";
-/// What the nodes of one site must share too. Paths and secrets are left out, because nodes may spell them differently.
-const ON_ALL_NODES: &str = "mail.account_dir mail.name_escape mail.owner mail.hold mail.hold_expunged \
-    mail.recipient_delimiter mail.mailbox mail.virtual mail.objects.url acl.enabled acl.allow_anyone backup.every \
-    backup.keep cluster.lease replication.standby replication.strict_uids replication.accounts \
-    quirks.imap_separator quirks.imap_below_inbox";
 
 /// By key.
 pub type Digests = BTreeMap<String, String>;
 
-pub(crate) fn for_nodes(config: &Config) -> Digests {
-    let mut all = digests(config, AT_ALL_SITES.split(' ').chain(ON_ALL_NODES.split(' ')));
+/// Covers every key that is not a node's own. Nodes may keep a file in different places, so [`super::contents`]
+/// compares what the files hold.
+pub(crate) fn for_nodes(config: &Config, config_file: &Path) -> Digests {
+    static COMPARED: LazyLock<Vec<String>> = LazyLock::new(|| {
+        let names = config::key_names().into_iter();
+        names.filter(|key| must_agree(key) && key != "replication.site").collect()
+    });
+
+    let mut set = changed_keys(config);
+    let spellings = spellings(config, config_file);
+    for value in set.values_mut() {
+        for (own, common) in &spellings {
+            *value = value.replace(own, common);
+        }
+    }
+
+    let mut all = digests(&set, COMPARED.iter().map(String::as_str));
     for site in config.replication.site.iter() {
         let policy = (site.mode.name(), users_of(site), site.direction.name());
         let may: Vec<&str> = site.may.iter().map(|role| role.name()).collect();
-        all.insert(format!("the policy for site {}", site.name), digest(&format!("{policy:?} {may:?}")));
+        all.insert(format!("the policy for site {}", site.name), digest(format!("{policy:?} {may:?}")));
+
+        let bandwidth = [site.bandwidth, site.compare_bandwidth];
+        all.insert(format!("the bandwidth for site {}", site.name), digest(format!("{bandwidth:?}")));
     }
     all
 }
 
+/// What this node writes in a value, each with what all nodes have in its place.
+fn spellings(config: &Config, config_file: &Path) -> Vec<(String, &'static str)> {
+    const SECRET: &str = "\"(hidden)\"";
+    let quoted = |text: String| toml::Value::from(text).to_string();
+
+    let mut all = Vec::new();
+    for (_, secret) in config.secrets() {
+        match secret {
+            SecretText::Inline(text) if text.contains("://") || text.starts_with("sqlite:") => {}
+            SecretText::Inline(text) => all.push((quoted(text.clone()), SECRET)),
+            SecretText::File(path) => all.push((quoted(format!("file:{}", path.display())), SECRET)),
+            SecretText::Environment(name) => all.push((quoted(format!("env:{name}")), SECRET)),
+        }
+    }
+    all.extend(config.named_files().iter().map(|file| (quoted(file.path.display().to_string()), "FILE")));
+
+    all.push((format!("{}/", config.mail.root.display()), "ROOT/"));
+    let directory = config_file.parent().filter(|directory| directory.file_name().is_some());
+    all.extend(directory.map(|directory| (format!("{}/", directory.display()), "")));
+    all
+}
+
 pub fn for_site(config: &Config, peer: &ReplicationSite) -> Digests {
-    let mut all = digests(config, AT_ALL_SITES.split(' '));
-    all.insert("replication.site.users".to_owned(), digest(&users_of(peer)));
+    let mut all = digests(&changed_keys(config), AT_ALL_SITES.split(' '));
+    all.insert("replication.site.users".to_owned(), digest(users_of(peer)));
     all
 }
 
 /// A key that one side does not report is not compared, so that releases can add keys.
-pub(crate) fn differing(one: &Digests, other: &Digests) -> Option<String> {
+pub fn differing(one: &Digests, other: &Digests) -> Option<String> {
     let differs =
         |(key, digest): &(&String, &String)| other.get(*key).is_some_and(|theirs| theirs != *digest);
     let keys: Vec<&str> = one.iter().filter(differs).map(|(key, _)| key.as_str()).collect();
@@ -48,22 +87,23 @@ fn users_of(site: &ReplicationSite) -> String {
     users.join(" ")
 }
 
-fn digests<'a>(config: &Config, wanted: impl Iterator<Item = &'a str>) -> Digests {
+/// The keys that differ from their defaults, so that a release can add keys to a table.
+fn changed_keys(config: &Config) -> BTreeMap<String, String> {
     static DEFAULTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| keys(&Config::default()));
     let mut set = keys(config);
     set.retain(|key, value| DEFAULTS.get(key) != Some(value));
+    set
+}
 
+fn digests<'a>(set: &BTreeMap<String, String>, wanted: impl Iterator<Item = &'a str>) -> Digests {
     let digest_of = |wanted: &str| {
-        let is_below = |key: &str| {
-            key.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-        };
-        let below: Vec<_> = set.iter().filter(|(key, _)| is_below(key)).collect();
-        (wanted.to_owned(), digest(&format!("{below:?}")))
+        let below: Vec<_> = set.iter().filter(|(key, _)| is_below(key, wanted)).collect();
+        (wanted.to_owned(), digest(format!("{below:?}")))
     };
     wanted.map(digest_of).collect()
 }
 
-fn digest(text: &str) -> String {
+pub(super) fn digest(text: impl AsRef<[u8]>) -> String {
     hex::encode(&Sha256::digest(text)[..6])
 }
 

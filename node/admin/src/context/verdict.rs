@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rpc::validity::Validity;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,6 @@ use crate::frontend::edge_protocol::EdgeStatus;
 use crate::time::format;
 
 pub const DAY_S: i64 = 86_400;
-pub const CERTIFICATE_DAYS_MIN: i64 = 14;
 pub const FREE_PERCENT_MIN: u64 = 5;
 pub const SKEW_S_MAX: u64 = 60;
 pub const SET_CLOCKS: &str = "Synchronize the clocks, for example with chrony.";
@@ -67,7 +67,7 @@ pub struct SiteHealth {
 }
 
 impl SiteHealth {
-    pub fn of(nodes: Vec<NodeReport>, now_s: i64) -> Self {
+    pub fn of(mut nodes: Vec<NodeReport>, now_s: i64) -> Self {
         let mut reason = format!("{0} of {0} nodes ready", nodes.len());
         for link in links(&nodes) {
             reason += &format!(", site {} is {:.0} s behind", link.site, link.lag_seconds);
@@ -81,6 +81,8 @@ impl SiteHealth {
         find_missing_evidence(&nodes, &mut add);
         problems.extend(nodes.iter().flat_map(|node| node.findings.iter().cloned()));
         problems.extend(differing_settings(&nodes));
+        problems.extend(broken_links(&nodes));
+        nodes.iter_mut().for_each(|node| node.contents.clear());
 
         let mut reasons = BTreeSet::new();
         problems.sort_by_key(|problem| problem.status);
@@ -111,15 +113,31 @@ pub fn edges(nodes: &[NodeReport]) -> impl Iterator<Item = &(EdgeStatus, i64)> {
     all.into_iter().map(|edge| (&edge.0.name, edge)).collect::<BTreeMap<_, _>>().into_values()
 }
 
-/// For each certificate name, the earliest expiry and the node or edge that has it.
-pub fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, (i64, &str)> {
+/// Times are UNIX seconds.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct CertificateInUse<'a> {
+    pub renewal_deadline: i64,
+    pub expiry: i64,
+    /// The node or the edge that has it.
+    pub host: &'a str,
+}
+
+/// For each name, the certificate that needs its renewal first.
+pub fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, CertificateInUse<'_>> {
     let hosts = nodes
         .iter()
-        .map(|node| (&node.name, &node.certificates))
-        .chain(edges(nodes).map(|(edge, _)| (&edge.name, &edge.certificates)));
-    let mut all: Vec<_> = hosts
-        .flat_map(|(host, all)| all.iter().map(|(name, expiry)| (&**name, (*expiry, &**host))))
-        .collect();
+        .map(|node| (&node.name, &node.certificates, &node.renewal_deadlines))
+        .chain(edges(nodes).map(|(edge, _)| (&edge.name, &edge.certificates, &edge.renewal_deadlines)));
+
+    let mut all = Vec::new();
+    for (host, expiries, deadlines) in hosts {
+        for (name, expiry) in expiries {
+            // Release 0.3.0 reports no deadline.
+            let renewal_deadline =
+                deadlines.get(name).copied().unwrap_or(Validity::until(*expiry).renewal_deadline());
+            all.push((name.as_str(), CertificateInUse { renewal_deadline, expiry: *expiry, host }));
+        }
+    }
     all.sort_by(|one, other| other.cmp(one));
     all.into_iter().collect()
 }
@@ -136,7 +154,7 @@ fn differing_settings(nodes: &[NodeReport]) -> Vec<HealthFinding> {
     let mut reporting = nodes.iter().filter(|node| !node.settings.is_empty());
     let Some(first) = reporting.next() else { return Vec::new() };
     let finding = |other: &NodeReport| {
-        let keys = super::settings::differing(&first.settings, &other.settings)?;
+        let keys = first.differences_from(other)?;
         Some(HealthFinding::new(
             HealthLevel::Degraded,
             format!("nodes {} and {} differ in {keys}", first.name, other.name),
@@ -144,6 +162,23 @@ fn differing_settings(nodes: &[NodeReport]) -> Vec<HealthFinding> {
         ))
     };
     reporting.filter_map(finding).collect()
+}
+
+/// Two members that only a third one connects cannot go on without it.
+fn broken_links(nodes: &[NodeReport]) -> Vec<HealthFinding> {
+    let mut findings = Vec::new();
+    for node in nodes {
+        for other in nodes.iter().filter(|other| node.unlinked.contains(&other.id) && other.failure.is_none())
+        {
+            let (one, other) = if node.id < other.id { (node, other) } else { (other, node) };
+            findings.push(HealthFinding::new(
+                HealthLevel::Degraded,
+                format!("nodes {} and {} do not reach each other in both directions", one.name, other.name),
+                "Check the network between them, and the address that each has for the other. The site cannot fail over.",
+            ));
+        }
+    }
+    findings
 }
 
 fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel, String, &str)) {
@@ -248,10 +283,10 @@ fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel
         }
     }
 
-    for (name, (expiry, host)) in certificates(nodes) {
+    for (name, CertificateInUse { renewal_deadline, expiry, host }) in certificates(nodes) {
         if expiry <= now_s {
             add(HealthLevel::Failing, format!("the {name} certificate of {host} has expired"), "Renew it.");
-        } else if expiry - now_s < CERTIFICATE_DAYS_MIN * DAY_S {
+        } else if renewal_deadline < now_s {
             add(
                 HealthLevel::Degraded,
                 format!("the {name} certificate of {host} expires in {} days", (expiry - now_s) / DAY_S),

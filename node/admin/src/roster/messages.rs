@@ -11,12 +11,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{Member, PeerSite, RosterRefusal};
-use crate::frontend::edge_protocol::{receive, send};
+use crate::admin::all_sites::Question;
+use crate::frontend::edge_protocol::{receive_up_to, send};
+use crate::settings::scripts::Scripts;
 
 pub const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay before the next address is tried too.
-const HEAD_START: Duration = Duration::from_millis(200);
+/// A reply can have the site's scripts, or its sessions.
+const REPLY_BYTES_MAX: u32 = 64 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub enum Request {
@@ -30,6 +31,10 @@ pub enum Request {
     Redeem { token: String, applicant: Applicant },
     /// Needs the certificate of a member, an edge or a peer site. The reply is a [`Description`].
     Describe,
+    /// A peer site gives its own addresses, because the old ones may no longer answer. The reply is empty.
+    Announce { addresses: Vec<String> },
+    /// Needs the certificate of a peer site.
+    Ask(Question),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,6 +50,12 @@ pub struct Offer {
     pub settings: String,
     /// The settings that a new site has to choose for itself.
     pub withheld: Vec<String>,
+    /// Set if the site keeps one copy of its settings.
+    #[serde(default)]
+    pub scripts: Option<Scripts>,
+    /// Whether the invited site takes the place of a lost one.
+    #[serde(default)]
+    pub is_returning: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -78,6 +89,10 @@ pub struct Description {
     pub sites: Vec<PeerSite>,
     /// For a peer site: a digest of each setting that must agree.
     pub settings: BTreeMap<String, String>,
+    /// For a peer site: the answering node has no link to it.
+    pub is_caller_unreachable: bool,
+    /// For a former peer site, which learns nothing else.
+    pub is_caller_removed: bool,
 }
 
 pub async fn exchange<T: DeserializeOwned>(
@@ -86,30 +101,50 @@ pub async fn exchange<T: DeserializeOwned>(
 ) -> io::Result<Result<T, RosterRefusal>> {
     let exchange = async {
         send(&mut stream, request).await?;
-        receive(&mut stream).await
+        receive_up_to(&mut stream, REPLY_BYTES_MAX).await
     };
     tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await?
 }
 
 /// The description from the first of a site's nodes that gives one.
 pub async fn describe(tls: &NodeTls, site: &str, addresses: &[String]) -> Option<Description> {
+    let answer = ask_site(tls, site, addresses, &Request::Describe, Patience::BRIEF).await;
+    answer.inspect_err(|error| tracing::debug!(site, %error, "the site gave no description")).ok()
+}
+
+#[derive(Clone, Copy)]
+pub struct Patience {
+    /// The delay before the next address is tried too.
+    pub head_start: Duration,
+    pub timeout: Duration,
+}
+
+impl Patience {
+    pub const BRIEF: Self = Self { head_start: Duration::from_millis(200), timeout: Duration::from_secs(2) };
+}
+
+/// The reply of the first of a site's nodes that gives one. Several of them may get the request.
+pub async fn ask_site<T: DeserializeOwned>(
+    tls: &NodeTls,
+    site: &str,
+    addresses: &[String],
+    request: &Request,
+    patience: Patience,
+) -> io::Result<T> {
     let ask = |(place, address): (u32, &String)| {
         let address = address.clone();
         async move {
-            tokio::time::sleep(HEAD_START * place).await;
+            tokio::time::sleep(patience.head_start * place).await;
             let stream = rpc::enrolment::connect(tls, &address, site).await?;
-            exchange::<Description>(stream, &Request::Describe).await?.map_err(io::Error::other)
+            exchange::<T>(stream, request).await?.map_err(io::Error::other)
         }
         .boxed()
     };
     let calls: Vec<_> = (0..).zip(addresses).map(ask).collect();
     if calls.is_empty() {
-        return None;
+        return Err(io::Error::other("it has no address"));
     }
 
-    let answer = tokio::time::timeout(DESCRIBE_TIMEOUT, futures::future::select_ok(calls)).await.ok()?;
-    answer
-        .inspect_err(|error| tracing::debug!(site, %error, "the site gave no description"))
-        .ok()
-        .map(|(first, _)| first)
+    let (first, _) = tokio::time::timeout(patience.timeout, futures::future::select_ok(calls)).await??;
+    Ok(first)
 }

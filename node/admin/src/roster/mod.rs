@@ -10,6 +10,8 @@ pub mod messages;
 pub mod store;
 pub mod token;
 
+use std::collections::BTreeSet;
+
 use config::{Config, ReplicationSite};
 use rpc::tls::{NodeTls, TlsError};
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,8 @@ pub struct Roster {
     pub version: u64,
     pub members: Vec<Member>,
     pub sites: Vec<PeerSite>,
+    /// The peer sites that have said that they have removed this one.
+    pub removed_by: BTreeSet<String>,
     invitations: Vec<Invitation>,
     /// Ids are not reused, because a former holder may still have its certificate.
     last_member: u8,
@@ -264,6 +268,20 @@ impl Roster {
         Ok(id)
     }
 
+    /// Takes over the addresses that a peer site gives as its own.
+    pub fn move_site(&mut self, name: &str, addresses: &[String]) {
+        if !addresses.is_empty() && addresses.iter().all(|address| config::is_host_and_port(address)) {
+            let known = self.sites.iter_mut().filter(|site| site.name == name && !site.is_removed);
+            known.for_each(|site| site.addresses = addresses.to_vec());
+        }
+    }
+
+    /// The addresses at which other sites reach this one.
+    pub fn own_addresses(&self) -> Vec<String> {
+        let full_nodes = self.members.iter().filter(|member| !member.is_arbiter && !member.is_joining);
+        full_nodes.map(|member| member.address.clone()).collect()
+    }
+
     /// Takes over a peer's own addresses. From a peer that the file does not restrict, also takes over the sites
     /// that have joined there.
     pub fn learn_from(&mut self, peer: &str, told: &[PeerSite], file: &Config) {
@@ -277,9 +295,7 @@ impl Roster {
 
         for site in told.iter().filter(|site| site.name != file.cluster.site && !site.addresses.is_empty()) {
             match self.site(&site.name).cloned() {
-                Some(known) if known.name == peer => {
-                    self.set_site(PeerSite { addresses: site.addresses.clone(), ..known });
-                }
+                Some(known) if known.name == peer => self.move_site(peer, &site.addresses),
                 Some(known) if known.generation >= site.generation => {}
                 Some(_) | None => {
                     let is_free = self.slot_for(&site.name, Some(site.slot), file).is_ok();

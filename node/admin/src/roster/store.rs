@@ -1,25 +1,26 @@
-//! Keeps the roster on the mail volume, where all full nodes see it and where it outlives their state directories.
-//!
-//! Each version is a file `ROOT/.roost/roster/N`: a line with an HMAC, then JSON. Creating the next file is the
-//! compare-and-swap.
-//!
-//! Invariant: the HMAC is keyed with the CA's key, so that access to the file server alone admits no machine.
+//! Keeps the roster on the mail volume, as [`SignedVersions`] in `ROOT/.roost/roster`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use config::{Config, ReplicationSite};
-use hmac::{Hmac, KeyInit, Mac};
-use nfs_compat::{Fs, publish_new};
+use nfs_compat::Fs;
+use parking_lot::RwLock;
 use rpc::pki::CertificateAndKey;
-use sha2::Sha256;
 use tokio::sync::watch;
 
 use super::{Member, Roster, RosterRefusal};
+use crate::signed_versions::{SignedVersions, Versioned};
 use crate::volume;
 
-const BYTES_MAX: u64 = 1 << 20;
+impl Versioned for Roster {
+    const LABEL: &str = "";
+
+    fn version(&self) -> u64 {
+        self.version
+    }
+}
 
 pub fn directory(root: &Path) -> PathBuf {
     volume::directory(root).join("roster")
@@ -27,9 +28,11 @@ pub fn directory(root: &Path) -> PathBuf {
 
 /// This node's view of the roster.
 pub struct RosterStore {
-    fs: Arc<dyn Fs>,
-    /// The configuration as it was written, without the roster.
+    versions: Option<SignedVersions>,
+    /// The configuration at the node's start, without the roster.
     pub file: Config,
+    /// The same, with what reloads have applied.
+    applied: RwLock<Arc<Config>>,
     /// `None` for a node that cannot invite. It ignores the roster.
     pub ca: Option<CertificateAndKey>,
     current: watch::Sender<Option<Arc<Roster>>>,
@@ -38,7 +41,9 @@ pub struct RosterStore {
 impl RosterStore {
     /// Blocking.
     pub fn open(fs: Arc<dyn Fs>, file: Config, ca: Option<CertificateAndKey>) -> Result<Self> {
-        let store = Self { fs, file, ca, current: watch::Sender::new(None) };
+        let versions = ca.as_ref().map(|ca| SignedVersions::new(fs, directory(&file.mail.root), &ca.key));
+        let applied = Arc::new(file.clone()).into();
+        let store = Self { versions, file, applied, ca, current: watch::Sender::new(None) };
         store.refresh()?;
         Ok(store)
     }
@@ -51,9 +56,19 @@ impl RosterStore {
         self.current.subscribe()
     }
 
-    /// The configuration with the present members and peer sites.
+    /// The configuration in effect, without the roster.
+    pub fn applied(&self) -> Arc<Config> {
+        Arc::clone(&self.applied.read())
+    }
+
+    pub fn set_applied(&self, config: Config) {
+        *self.applied.write() = Arc::new(config);
+    }
+
+    /// The configuration in effect, with the present members and peer sites.
     pub fn config(&self) -> Config {
-        self.current().map_or_else(|| self.file.clone(), |roster| roster.complete(&self.file))
+        let applied = self.applied();
+        self.current().map_or_else(|| Config::clone(&applied), |roster| roster.complete(&applied))
     }
 
     pub fn peer_sites(&self) -> Vec<ReplicationSite> {
@@ -63,8 +78,9 @@ impl RosterStore {
     /// The roster, or the one that the site would begin with.
     pub fn current_or_first(&self) -> Roster {
         let configured = || {
-            let members = Roster::of_members(self.file.cluster.member.iter().map(Member::from).collect());
-            let with_own = members.complete(&self.file).cluster.member;
+            let file = self.applied();
+            let members = Roster::of_members(file.cluster.member.iter().map(Member::from).collect());
+            let with_own = members.complete(&file).cluster.member;
             Roster::of_members(with_own.iter().map(Member::from).collect())
         };
         self.current().map_or_else(configured, Arc::unwrap_or_clone)
@@ -72,22 +88,12 @@ impl RosterStore {
 
     /// Reads any newer version. Blocking.
     pub fn refresh(&self) -> Result<()> {
-        if self.ca.is_none() {
-            return Ok(());
-        }
+        let Some(versions) = &self.versions else { return Ok(()) };
 
         let known = self.current().map(|roster| roster.version);
-        let mut newest = known.map_or_else(|| self.highest_listed(), Ok)?;
-        loop {
-            let next = self.path(newest + 1);
-            if !self.fs.revalidate(&next).and_then(|()| self.fs.exists(&next)).or_else(absent)? {
-                break;
-            }
-            newest += 1;
-        }
-
+        let newest = versions.newest(known)?;
         if newest > known.unwrap_or(0) {
-            self.remember(self.read(newest)?);
+            self.remember(versions.read(newest)?);
         }
         Ok(())
     }
@@ -125,61 +131,10 @@ impl RosterStore {
         });
     }
 
-    fn path(&self, version: u64) -> PathBuf {
-        directory(&self.file.mail.root).join(version.to_string())
-    }
-
-    fn highest_listed(&self) -> Result<u64> {
-        let entries = self.fs.read_dir(&directory(&self.file.mail.root)).or_else(absent)?;
-        Ok(entries
-            .iter()
-            .filter_map(|entry| entry.name.to_str()?.parse::<u32>().ok())
-            .max()
-            .unwrap_or(0)
-            .into())
-    }
-
-    fn mac(&self, json: &str) -> Result<Hmac<Sha256>> {
-        let ca = self.ca.as_ref().context("this node does not have the key of the site's CA")?;
-        let key: String = ca.key.split_whitespace().collect();
-        let mac = Hmac::<Sha256>::new_from_slice(key.as_bytes()).map_err(|error| anyhow!("{error}"))?;
-        Ok(mac.chain_update(json))
-    }
-
-    fn read(&self, version: u64) -> Result<Roster> {
-        let path = self.path(version);
-        let text = String::from_utf8_lossy(&self.fs.read(&path, BYTES_MAX)?).into_owned();
-        let (tag, json) = text.split_once('\n').unwrap_or_default();
-
-        let is_authentic = self.mac(json)?.verify_slice(&hex::decode(tag).unwrap_or_default()).is_ok();
-        let roster = serde_json::from_str(json)
-            .ok()
-            .filter(|roster: &Roster| is_authentic && roster.version == version);
-        roster.with_context(|| {
-            format!(
-                "{} is damaged, or was written with the key of another CA. Give this node the site's \
-                 cluster.tls.ca_key, or remove that file to go back to the version before it",
-                path.display()
-            )
-        })
-    }
-
     /// Returns false if the version exists.
     fn publish(&self, roster: &Roster) -> Result<bool> {
-        let json = serde_json::to_string_pretty(roster)?;
-        let text = format!("{}\n{json}", hex::encode(self.mac(&json)?.finalize().into_bytes()));
-
-        let directory = directory(&self.file.mail.root);
-        self.fs.create_dir_all(&directory)?;
-        match publish_new(&*self.fs, &directory, &roster.version.to_string(), text.as_bytes()) {
-            Err(error) if error.is_exists() => Ok(false),
-            published => Ok(published.map(|()| true)?),
-        }
+        self.versions.as_ref().context("this node does not have the key of the site's CA")?.publish(roster)
     }
-}
-
-fn absent<T: Default>(error: nfs_compat::Error) -> nfs_compat::Result<T> {
-    if error.is_not_found() { Ok(T::default()) } else { Err(error) }
 }
 
 #[cfg(test)]

@@ -116,7 +116,7 @@ impl GlobalScripts {
 }
 
 /// The file itself, or the scripts in a directory in the order of their names.
-fn script_files(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<Vec<PathBuf>> {
+pub fn script_files(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<Vec<PathBuf>> {
     if fs.metadata(path)?.kind != EntryKind::Directory {
         return Ok(vec![path.to_owned()]);
     }

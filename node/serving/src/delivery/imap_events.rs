@@ -83,7 +83,7 @@ impl ImapTrigger {
 impl Filter {
     /// Call this before sending the request.
     pub fn imap_trigger(&self, account: &Account, request: &Request) -> Option<ImapTrigger> {
-        if self.config.imap.is_empty() && self.config.imap_url.is_none() {
+        if self.rules().imap.is_empty() && self.config.imap_url.is_none() {
             return None;
         }
         let before = account.snapshot()?;
@@ -104,7 +104,7 @@ impl Filter {
                 && !rule.except.iter().any(|pattern| is(pattern, mailbox))
                 && rule.from.as_ref().is_none_or(|pattern| source.is_some_and(|source| is(pattern, source)))
         };
-        let rules: Vec<ImapSieve> = self.config.imap.iter().filter(applies).cloned().collect();
+        let rules: Vec<ImapSieve> = self.rules().imap.iter().filter(applies).cloned().collect();
         let own_script = if self.config.imap_url.is_some() {
             [Some(mailbox), None].into_iter().find_map(|of| metadata(&before, of, SCRIPT_ENTRY))
         } else {

@@ -22,6 +22,7 @@ pub(crate) mod log_limit;
 pub(crate) mod outgoing;
 pub(crate) mod progress;
 mod report;
+pub mod rules;
 pub mod run_scripts;
 mod shared_mailbox;
 pub(crate) mod submission;
@@ -52,10 +53,10 @@ use crate::time;
 use crate::volume::io_pool::IoPool;
 use edit_header::EditedCopies;
 use evaluate::{REDIRECT_FIELD, ScriptCache, ScriptStep, ScriptWarning, SieveEvaluation};
-use global_scripts::GlobalScripts;
 use log_limit::SieveLogLimiter;
 use outgoing::Outgoing;
 use progress::{HistoryClaims, StepKeys, done, forgotten};
+use rules::DeliveryRules;
 use submission::{Submission, SubmissionError};
 
 pub use report::DeliveryReport;
@@ -78,7 +79,7 @@ pub struct Filter {
     programs: Programs,
     imap_events: Semaphore,
     compiled: Arc<ScriptCache>,
-    global: Arc<GlobalScripts>,
+    rules: parking_lot::RwLock<Arc<DeliveryRules>>,
     submission: Option<Submission>,
     log_limiter: SieveLogLimiter,
     delimiter: Arc<str>,
@@ -89,10 +90,6 @@ pub struct Filter {
     protected: Arc<[String]>,
     sharing: Arc<Sharing>,
     pub(crate) other_accounts: Option<Weak<dyn OtherAccounts>>,
-    /// Whether mail for an account that is over quota is deferred instead of rejected.
-    full_tempfail: bool,
-    /// `quota.limits_deliveries`.
-    enforces_quota: bool,
     spool: Arc<Spool>,
     threads: Arc<IoPool>,
 }
@@ -204,8 +201,6 @@ impl Filter {
             sharing,
             other_accounts: None,
             hooks: None,
-            full_tempfail: config.quota.full_tempfail,
-            enforces_quota: config.quota.limits_deliveries,
             spool,
             threads,
             lmtp: config.lmtp.clone(),
@@ -215,7 +210,7 @@ impl Filter {
             programs,
             imap_events: Semaphore::new(IMAP_EVENTS_MAX),
             compiled: Arc::default(),
-            global: Arc::new(GlobalScripts::read(&config.sieve, fs)?),
+            rules: Arc::new(DeliveryRules::read(config, fs)?).into(),
             submission: config.sieve.submission.as_ref().map(|to| Submission::new(to)),
             log_limiter: SieveLogLimiter::default(),
             delimiter: config.mail.recipient_delimiter.as_str().into(),
@@ -241,10 +236,10 @@ impl Filter {
         envelope: Option<&Envelope>,
         report: &DeliveryReport,
     ) -> Result<(), DeliveryError> {
-        let append = Append { ignores_quota: append.ignores_quota || !self.enforces_quota, ..append };
+        let append = Append { ignores_quota: append.ignores_quota || !self.rules().enforces_quota, ..append };
         self.filter_and_store(account, append, envelope, report)
             .await
-            .map_err(|why| why.with_tempfail(self.full_tempfail))
+            .map_err(|why| why.with_tempfail(self.rules().full_tempfail))
     }
 
     async fn filter_and_store(
@@ -280,7 +275,8 @@ impl Filter {
 
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
         let script = script.filter(|_| self.config.run_personal);
-        let mut scripts = self.steps_of(&self.config.before, account).await?;
+        let rules = self.rules();
+        let mut scripts = self.steps_of(&rules.before, account).await?;
         let vacation = snapshot.as_ref().and_then(|snapshot| jmap::vacation_script(snapshot, time::unix_s()));
         scripts
             .extend(vacation.map(|text| {
@@ -288,9 +284,9 @@ impl Filter {
             }));
         match &script {
             Some(name) => scripts.push(ScriptStep::Own(name.clone())),
-            None => scripts.extend(self.steps_of(self.config.default.as_slice(), account).await?),
+            None => scripts.extend(self.steps_of(rules.default.as_slice(), account).await?),
         }
-        scripts.extend(self.steps_of(&self.config.after, account).await?);
+        scripts.extend(self.steps_of(&rules.after, account).await?);
 
         let envelope = match envelope {
             Some(envelope) if !scripts.is_empty() => envelope,
@@ -487,7 +483,7 @@ impl Filter {
                     is_there = true;
                     stored.push(step);
                 }
-                Err(why @ Refused::OverQuota { .. }) if is_there && !self.full_tempfail => {
+                Err(why @ Refused::OverQuota { .. }) if is_there && !self.rules().full_tempfail => {
                     let name = store.mailbox.as_str();
                     self.warn_active_script(
                         arrival,

@@ -90,7 +90,7 @@ impl Filter {
             default_mailbox: arrival.append.mailbox.clone(),
             steps: arrival.steps.clone(),
             compiled: Arc::clone(&self.compiled),
-            global: Arc::clone(&self.global),
+            global: Arc::clone(&self.rules().global),
             delimiter: Arc::clone(&self.delimiter),
             names: self.names,
             sharing: Arc::clone(&self.sharing),

@@ -50,6 +50,9 @@ pub struct EdgeStatus {
     pub name: String,
     pub sessions: usize,
     pub certificates: Vec<(String, i64)>,
+    /// By the certificate's name.
+    #[serde(default)]
+    pub renewal_deadlines: std::collections::BTreeMap<String, i64>,
 }
 
 /// The fields of a [`auth::LoginContext`], and what the edge hides from the client.
@@ -114,6 +117,14 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Seriali
 }
 
 pub async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
+    receive_up_to(stream, MESSAGE_BYTES_MAX).await
+}
+
+/// For a sender that is trusted with longer messages.
+pub async fn receive_up_to<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+    bytes_max: u32,
+) -> io::Result<T> {
     let mut length = [0; 4];
     stream.read_exact(&mut length).await?;
     // The notice has crossed the reply that it concerns.
@@ -123,7 +134,7 @@ pub async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin))
     }
 
     let length = Some(u32::from_be_bytes(length))
-        .filter(|length| *length <= MESSAGE_BYTES_MAX)
+        .filter(|length| *length <= bytes_max)
         .ok_or(io::ErrorKind::InvalidData)?;
     let mut text = vec![0; length as usize];
     stream.read_exact(&mut text).await?;

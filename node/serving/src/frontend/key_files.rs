@@ -1,23 +1,61 @@
 //! Certificates, keys and database credentials that only root may read.
 //!
-//! A node that starts as root reads them before it becomes `node.run_as`, and uses those copies where that user is denied. A renewal
-//! of such a file takes effect at the next start, and a reload says so.
+//! A node that starts as root reads them before it becomes `node.run_as`, and uses those copies where that user is denied. `roost config reload`,
+//! run as root, hands it new copies. Credentials take effect only at the next start, and a reload says so.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use anyhow::{Result, bail};
 use config::Config;
 use nfs_compat::{DiskFs, ErrorKind, Fs};
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
 
 /// Certificate chains and keys are small.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Default)]
-pub struct KeyFiles(HashMap<PathBuf, (Vec<u8>, SystemTime)>);
+pub struct KeyFiles {
+    copies: RwLock<Copies>,
+    renewals: AtomicU64,
+}
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The contents of files, by path.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Copies(HashMap<PathBuf, FileCopy>);
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct FileCopy {
+    bytes: Vec<u8>,
+    modified: SystemTime,
+}
+
+impl Copies {
+    /// Leaves out a file that cannot be read, which is reported when it is needed.
+    pub fn of<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Self {
+        let fs = DiskFs::new();
+        let copy = |path: &PathBuf| {
+            let modified = fs.metadata(path).ok()?.modified;
+            Some((path.clone(), FileCopy { bytes: fs.read(path, PEM_BYTES_MAX).ok()?, modified }))
+        };
+        Self(paths.into_iter().filter_map(copy).collect())
+    }
+
+    pub fn has(&self, path: &Path) -> bool {
+        self.0.contains_key(path)
+    }
+}
+
+impl From<Copies> for KeyFiles {
+    fn from(copies: Copies) -> Self {
+        Self { copies: copies.into(), renewals: AtomicU64::new(0) }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StaleFile {
     Changed(PathBuf),
     /// The node cannot see whether the file has changed.
@@ -36,7 +74,7 @@ impl std::fmt::Display for StaleFile {
         let what = match self {
             Self::Changed(_) => "changed; takes effect when the node is restarted",
             Self::Hidden(_) => {
-                "not reloaded, because node.run_as cannot read it; if it has changed, restart the node"
+                "not reloaded, because node.run_as cannot read it; if it has changed, run `roost config reload` as root"
             }
         };
         write!(formatter, "{}: {what}", self.path().display())
@@ -57,28 +95,57 @@ pub fn configured(config: &Config) -> BTreeSet<&PathBuf> {
 }
 
 impl KeyFiles {
-    /// Copies the configured files into memory. A file that cannot be read is reported when it is needed.
+    /// Copies the configured files into memory.
     pub fn copy(config: &Config) -> Self {
-        let fs = DiskFs::new();
-        let copy = |path: &PathBuf| {
-            Some((path.clone(), (fs.read(path, PEM_BYTES_MAX).ok()?, fs.metadata(path).ok()?.modified)))
-        };
-        Self(configured(config).into_iter().filter_map(copy).collect())
+        Copies::of(configured(config)).into()
+    }
+
+    /// Those of the `handed` files that this node needs, and that a reload applies.
+    pub fn renewals(&self, config: &Config, handed: &Copies) -> Copies {
+        let read_once: BTreeSet<&PathBuf> = config.secret_files_read_once().collect();
+        let copies = self.copies.read();
+
+        let mut renewed = handed.clone();
+        renewed.0.retain(|path, copy| {
+            !read_once.contains(path) && copies.0.get(path) != Some(copy) && DiskFs::new().open(path).is_err()
+        });
+        renewed
+    }
+
+    /// The files as they would be after [`Self::renew`].
+    pub fn with(&self, renewals: &Copies) -> Self {
+        let mut copies = self.copies.read().clone();
+        copies.0.extend(renewals.0.clone());
+        copies.into()
+    }
+
+    pub fn renew(&self, renewals: Copies) {
+        if !renewals.0.is_empty() {
+            self.copies.write().0.extend(renewals.0);
+            self.renewals.fetch_add(1, Ordering::AcqRel);
+        }
+    }
+
+    /// Changes with each renewal.
+    pub fn version(&self) -> u64 {
+        self.renewals.load(Ordering::Acquire)
     }
 
     /// The files whose current contents a reload does not apply.
-    pub fn stale(&self, config: &Config) -> Vec<StaleFile> {
+    pub fn stale(&self, config: &Config, handed: &Copies) -> Vec<StaleFile> {
         let fs = DiskFs::new();
+        let copies = self.copies.read().clone();
+        let read_once: BTreeSet<&PathBuf> = config.secret_files_read_once().collect();
+
         let mut stale = Vec::new();
         for path in configured(config) {
-            let Some((bytes, modified)) = self.0.get(path) else { continue };
-            let is_changed = match (fs.read(path, PEM_BYTES_MAX), fs.metadata(path)) {
-                (Ok(current), _) => {
-                    current != *bytes && config.secret_files_read_once().any(|once| once == path)
-                }
-                (Err(_), Ok(current)) => current.modified != *modified,
-                (Err(_), Err(error)) if error.is_not_found() => true,
-                (Err(_), Err(_)) => {
+            let Some(FileCopy { bytes, modified }) = copies.0.get(path) else { continue };
+            let handed = handed.0.get(path).map(|copy| copy.bytes.clone());
+            let is_changed = match (handed.or_else(|| fs.read(path, PEM_BYTES_MAX).ok()), fs.metadata(path)) {
+                (Some(current), _) => current != *bytes && read_once.contains(path),
+                (None, Ok(current)) => current.modified != *modified,
+                (None, Err(error)) if error.is_not_found() => true,
+                (None, Err(_)) => {
                     stale.push(StaleFile::Hidden(path.clone()));
                     continue;
                 }
@@ -97,21 +164,26 @@ impl KeyFiles {
             Err(error) if error.kind == ErrorKind::NotPermitted => error,
             read => return Ok(read?),
         };
-        match self.0.get(path) {
-            Some((bytes, modified)) if fs.metadata(path).ok().is_none_or(|now| now.modified == *modified) => {
-                Ok(bytes.clone())
+
+        let copy = self.copies.read().0.get(path).cloned();
+        match copy {
+            Some(copy) if fs.metadata(path).ok().is_none_or(|now| now.modified == copy.modified) => {
+                Ok(copy.bytes)
             }
-            Some(_) => {
-                bail!("{error}. It has changed: restart the node, or let the user of node.run_as read it")
-            }
+            Some(_) => bail!(
+                "{error}. It has changed: run `roost config reload` as root, or let the user of node.run_as read it"
+            ),
             None => bail!("{error}. Let the user that the node runs as read it"),
         }
     }
 
-    /// Logs the files whose renewal needs a restart.
+    /// Logs the files that this node cannot read again by itself.
     pub fn log_unreadable(&self, fs: &dyn Fs) {
-        for path in self.0.keys().filter(|path| fs.open(path).is_err()) {
-            tracing::info!(file = %path.display(), "node.run_as cannot read this file, so its renewal needs a restart");
+        for path in self.copies.read().0.keys().filter(|path| fs.open(path).is_err()) {
+            tracing::info!(
+                file = %path.display(),
+                "node.run_as cannot read this file, so its renewal needs `roost config reload` as root"
+            );
         }
     }
 }

@@ -8,10 +8,12 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, bail};
 use nfs_compat::Fs;
 use parking_lot::Mutex;
+use rpc::validity::Validity;
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{ServerConfig, version};
 use tokio_rustls::TlsAcceptor;
 
@@ -75,24 +77,28 @@ struct WatchedCertificate {
 
 struct LoadedCertificate {
     key: Arc<CertifiedKey>,
-    /// The modification times of the files that `key` was read from.
-    modified: Option<(SystemTime, SystemTime)>,
+    /// Of the files that `key` was read from.
+    modified: FilesStamp,
     /// The last failure that was logged.
     last_error: Option<String>,
 }
 
+#[derive(Default, PartialEq)]
+struct FilesStamp {
+    /// `None` if the node may not even look at the files.
+    times: Option<(SystemTime, SystemTime)>,
+    copies_version: u64,
+}
+
 impl Resolver {
-    /// The name and the expiry, in UNIX seconds, of each configured certificate that is in use.
-    pub fn expiries(&self) -> Vec<(String, i64)> {
+    /// The name and the validity of each configured certificate that is in use.
+    pub fn validities(&self) -> Vec<(String, Validity)> {
         let all = [("default", &self.default)]
             .into_iter()
             .chain(self.named.iter().map(|(name, one)| (&**name, one)));
         all.filter(|(_, one)| one.files.is_some())
             .filter_map(|(name, one)| {
-                Some((
-                    name.to_owned(),
-                    rpc::tls::expiry_of(one.current(&*self.fs, &self.keys).cert.first()?)?,
-                ))
+                Some((name.to_owned(), Validity::of(one.current(&*self.fs, &self.keys).cert.first()?)?))
             })
             .collect()
     }
@@ -130,7 +136,7 @@ impl ResolvesServerCert for Resolver {
 
 impl WatchedCertificate {
     fn read(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<Self> {
-        let modified = modified(fs, files);
+        let modified = modified(fs, keys, files);
         let key = read_pair(fs, keys, files)?;
         Ok(Self {
             files: Some(files.clone()),
@@ -143,10 +149,10 @@ impl WatchedCertificate {
             rcgen::generate_simple_self_signed(names.to_vec()).context("cannot generate a certificate")?;
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
             .map_err(|error| anyhow::anyhow!("cannot generate a key: {error}"))?;
-        let key = certified(vec![made.cert.der().clone()], key)?;
+        let key = certified(vec![made.cert.der().clone()], any_supported_type(&key)?)?;
         Ok(Self {
             files: None,
-            current: Mutex::new(LoadedCertificate { key, modified: None, last_error: None }),
+            current: Mutex::new(LoadedCertificate { key, modified: FilesStamp::default(), last_error: None }),
         })
     }
 
@@ -156,7 +162,7 @@ impl WatchedCertificate {
     fn current(&self, fs: &dyn Fs, keys: &KeyFiles) -> Arc<CertifiedKey> {
         let mut current = self.current.lock();
         if let Some(files) = &self.files {
-            let modified = modified(fs, files);
+            let modified = modified(fs, keys, files);
             if modified != current.modified {
                 match read_pair(fs, keys, files) {
                     Ok(key) => {
@@ -179,9 +185,9 @@ impl WatchedCertificate {
     }
 }
 
-fn modified(fs: &dyn Fs, files: &CertificateFiles) -> Option<(SystemTime, SystemTime)> {
+fn modified(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> FilesStamp {
     let at = |path: &Path| fs.metadata(path).map(|metadata| metadata.modified).ok();
-    Some((at(&files.certificate)?, at(&files.key)?))
+    FilesStamp { times: at(&files.certificate).zip(at(&files.key)), copies_version: keys.version() }
 }
 
 fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<Arc<CertifiedKey>> {
@@ -195,12 +201,17 @@ fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<A
     let pem = keys.read(fs, &files.key)?;
     let key = PrivateKeyDer::from_pem_slice(&pem)
         .with_context(|| format!("{} has no private key", files.key.display()))?;
+    let key = any_supported_type(&key).ok().with_context(|| {
+        format!(
+            "{} is of a kind that TLS cannot use here: make an RSA, P-256, P-384 or Ed25519 key",
+            files.key.display()
+        )
+    })?;
     certified(chain, key)
         .with_context(|| format!("{} and {} do not match", files.certificate.display(), files.key.display()))
 }
 
-fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Arc<CertifiedKey>> {
-    let key = rustls::crypto::ring::sign::any_supported_type(&key)?;
+fn certified(chain: Vec<CertificateDer<'static>>, key: Arc<dyn SigningKey>) -> Result<Arc<CertifiedKey>> {
     let certified = CertifiedKey::new(chain, key);
     certified.keys_match()?;
     Ok(Arc::new(certified))

@@ -60,7 +60,9 @@ pub struct Services {
     /// Separates user and detail in a recipient address. Empty disables subaddressing.
     pub recipient_delimiter: String,
     pub filter: Filter,
-    pub quotas: Quotas,
+    /// A reload replaces them.
+    pub quotas: parking_lot::RwLock<Quotas>,
+    pub revocations: Arc<crate::accounts::observers::revocations::Revocations>,
     pub dicts: Dicts,
     pub events: Arc<crate::integrations::events::EventQueue>,
     pub last_login: Option<LastLogin>,
@@ -197,7 +199,7 @@ impl Services {
 
             account.begin_peer_wait();
             if !account.is_public() {
-                self.quotas.apply(&account, record.user.as_str(), &record.extra);
+                self.quotas.read().apply(&account, record.user.as_str(), &record.extra);
             }
             Ok(account)
         })

@@ -1,12 +1,14 @@
 //! `roost activity` shows a user's recent logins, deliveries, moves and expunges.
 
 use clap::Args;
+use serde_json::json;
 
 use crate::admin::AdminError;
 use crate::admin::activity::{LIMIT_DEFAULT, ListActivity, Topic};
+use crate::admin::all_sites::Question;
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::table::{or_dash, table};
+use crate::cli::table::{node_at, or_dash, table};
 use crate::telemetry::activity::{Activity, ActivityKind};
 use crate::time::format;
 
@@ -27,14 +29,24 @@ pub(crate) struct ActivityArgs {
     /// The most lines to show
     #[arg(long, value_name = "N", default_value_t = LIMIT_DEFAULT)]
     limit: usize,
+    /// Ask the peer sites too; exits with 75 if one gives no complete answer
+    #[arg(long)]
+    all_sites: bool,
 }
 
 pub(crate) async fn run(context: &Context, args: ActivityArgs) -> Result<Exit, AdminError> {
-    let ActivityArgs { user, only, matching, limit } = args;
+    let ActivityArgs { user, only, matching, limit, all_sites } = args;
     let text = |all: &Vec<Activity>| {
         table(["TIME (UTC)", "NODE", "SERVICE", "REMOTE", "WHAT"], &all.iter().map(row).collect::<Vec<_>>())
     };
-    context.on_site(ListActivity { user, only, matching, limit }, text).await
+    let list = ListActivity { user, only, matching, limit };
+    if !all_sites {
+        return context.on_site(list, text).await;
+    }
+
+    let all = Question::Activity(list).put_to_all(context).await?;
+    context.respond(text(&all.activity), json!(all.activity)).await?;
+    Ok(Exit::of_answers(&all.unreachable_sites))
 }
 
 fn row(activity: &Activity) -> [String; 5] {
@@ -63,7 +75,7 @@ fn row(activity: &Activity) -> [String; 5] {
 
     [
         format::text(i64::try_from(activity.unix_ms / 1000).unwrap_or(i64::MAX)),
-        activity.node.to_string(),
+        node_at(activity.site.as_deref(), activity.node),
         or_dash(&activity.service),
         or_dash(&activity.remote),
         what.to_owned() + &details.collect::<String>(),

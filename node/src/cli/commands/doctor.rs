@@ -9,9 +9,14 @@ use nfs_compat::{DiskFs, Fs};
 use rand::RngExt as _;
 use serde_json::{Value, json};
 
-use crate::admin::{AdminError, ErrorKind};
+use crate::admin::health::CheckSite;
+use crate::admin::{AdminError, ErrorKind, wire};
 use crate::budgets::descriptors;
+use crate::cli::client;
 use crate::cli::exit::{Exit, eprint_line, print_line};
+use crate::context::verdict::SiteHealth;
+use crate::sandbox::Confinement;
+use crate::server::reload_socket;
 use crate::time;
 use crate::volume::startup_check;
 
@@ -51,7 +56,8 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
     descriptors::raise_limit();
     let config = crate::server::load_config(&globals.config_file()).unwrap_or_default();
     let limits = &config.limits;
-    let sandbox = crate::sandbox::Confinement::of(&config);
+    let running = sandbox_of_running_node(&config, globals);
+    let sandbox = running.unwrap_or_else(|| Confinement::of(&config));
     if let Some((what, change)) = descriptors::FileLimit::current().shortage(limits.connections) {
         report.add(nfs_compat::probe::Finding::new(
             nfs_compat::probe::Severity::Warn,
@@ -72,13 +78,28 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
     let is_fit = report.refused().next().is_none();
     if as_json {
         let mut value = value(&args.path, is_fit, &report, late.as_ref());
-        value["sandbox"] = json!({ "level": sandbox, "enforced": sandbox.description() });
+        value["sandbox"] =
+            json!({ "level": sandbox, "enforced": sandbox.description(), "running": running.is_some() });
         print_line(format_args!("{value:#}"));
     } else {
         print_line(text(&args.path, &report, late.as_ref()).trim_end());
-        print_line(format_args!("sandbox: {}", sandbox.description()));
+        let whose = if running.is_some() {
+            "in the running node"
+        } else {
+            "no node answers; one that this shell starts gets that"
+        };
+        print_line(format_args!("sandbox: {} ({whose})", sandbox.description()));
     }
     Ok(if is_fit { Exit::Ok } else { Exit::Error(ErrorKind::CheckFailed) })
+}
+
+/// A service manager can deny a node what this process may do.
+fn sandbox_of_running_node(config: &config::Config, globals: &crate::cli::Globals) -> Option<Confinement> {
+    if !config.is_full_node() {
+        return reload_socket::sandbox(&globals.config_file());
+    }
+    let health: SiteHealth = client::ask(&client::socket(globals).ok()?, wire::for_site(&CheckSite)).ok()?;
+    health.nodes.into_iter().find(|node| node.id == config.node.id)?.sandbox
 }
 
 fn check_token(token: &str) -> Result<(), AdminError> {

@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::json;
 
+use crate::admin::revocation::EndAppSessions;
 use crate::admin::sessions::KickUser;
 use crate::admin::{AdminError, ErrorKind, SiteOperation as _};
 use crate::cli::exit::Exit;
@@ -10,22 +11,35 @@ use crate::cli::output::Context;
 
 /// Disconnect a user's sessions, for all protocols and on all nodes of the site
 ///
-/// Exits with 75 if a node is unreachable.
+/// Exits with 75 if a node or a site is unreachable.
 #[derive(Debug, Args)]
 pub(crate) struct KickArgs {
     /// User, or a pattern such as '*@example.org'
     #[arg(value_name = "USER")]
     user: String,
+    /// End the sessions at the peer sites too
+    #[arg(long)]
+    all_sites: bool,
+
+    /// Set by the owner of an account, for the nodes that may have sessions with a revoked password.
+    #[arg(long, hide = true)]
+    app_password: Option<u64>,
 }
 
 pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, AdminError> {
+    if let Some(app_password) = args.app_password {
+        return context
+            .on_site(EndAppSessions { user: args.user.clone(), app_password }, |()| String::new())
+            .await;
+    }
+
     let kick = KickUser { user: args.user.clone() };
     if context.forwarded().is_some() {
         return context.respond("", json!(kick.on_this_node(context).await)).await;
     }
 
-    let reply = kick.run(context).await?;
+    let reply = if args.all_sites { kick.at_all_sites(context).await? } else { kick.run(context).await? };
     let noun = if reply.kicked == 1 { "session" } else { "sessions" };
     context.respond(format!("{} {noun} ended\n", reply.kicked), json!(reply)).await?;
-    Ok(if reply.unreachable.is_empty() { Exit::Ok } else { Exit::Error(ErrorKind::TryAgain) })
+    Ok(if reply.is_complete() { Exit::Ok } else { Exit::Error(ErrorKind::TryAgain) })
 }

@@ -9,37 +9,55 @@ use nix::unistd::getpid;
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
 use crate::cli::exit::Exit;
-use crate::server::load_config;
+use crate::process::Audience;
+use crate::server::{Misconfigured, Stop};
+use crate::settings::node_file::NodeFile;
 use crate::telemetry::logging;
+use crate::volume::claim::TreeRefused;
+use crate::volume::startup_check::{NotMounted, UnsafeVolume};
 
 /// Run a node in the foreground, configured by --config FILE
 ///
 /// Logs to standard error. Once it is serving, it logs "ready" and sends READY=1 to systemd. SIGTERM drains
-/// and stops the node. SIGHUP reloads the configuration.
+/// and stops the node. SIGHUP reloads the configuration. Exits with 75 if it is to be started again: for
+/// `roost cluster restart`, or because the mail volume is not mounted yet.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
     /// Stop when standard input closes, which means that the parent process has exited
     #[arg(long, hide = true)]
     until_stdin_ends: bool,
+    /// Take only commands
+    #[arg(long, hide = true)]
+    without_clients: bool,
 }
 
 pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, AdminError> {
-    let file = globals.config_file();
-    let config =
-        load_config(&file).map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
-    logging::start(config.log.level, config.log.format);
+    let misconfigured = |errors: Vec<String>| AdminError::new(ErrorKind::Config, errors.join("\n"));
+    let file = NodeFile::read(&globals.config_file()).map_err(misconfigured)?;
+    let log = match file.load() {
+        Ok(config) => config.log,
+        // The site's newest settings may complete the file.
+        Err(_) if file.own.can_invite() => file.own.log.clone(),
+        Err(errors) => return Err(misconfigured(errors)),
+    };
+    logging::start(log.level, log.format);
 
     let watcher = args.until_stdin_ends.then_some(stop_with_parent as fn());
-    match crate::process::run(config, file, watcher, &crate::cli::handler::AdminCommands) {
-        Ok(()) => Ok(Exit::Ok),
-        Err(error) => {
-            tracing::error!("{error:#}");
-            let is_config = error.is::<crate::volume::startup_check::UnsafeVolume>()
-                || error.is::<crate::volume::claim::TreeRefused>()
-                || error.is::<crate::server::Misconfigured>();
-            Ok(Exit::Error(if is_config { ErrorKind::Config } else { ErrorKind::Software }))
-        }
-    }
+    let audience = if args.without_clients { Audience::Operator } else { Audience::Everybody };
+    let error = match crate::process::run(file, audience, watcher, &crate::cli::handler::AdminCommands) {
+        Ok(Stop::Terminated | Stop::Interrupted) => return Ok(Exit::Ok),
+        Ok(Stop::ForRestart) => return Ok(Exit::Error(ErrorKind::TryAgain)),
+        Err(error) => error,
+    };
+
+    tracing::error!("{error:#}");
+    Ok(Exit::Error(if error.is::<NotMounted>() {
+        ErrorKind::TryAgain
+    } else if error.is::<UnsafeVolume>() || error.is::<TreeRefused>() || error.is::<Misconfigured>() {
+        ErrorKind::Config
+    } else {
+        ErrorKind::Software
+    }))
 }
 
 /// Sends SIGTERM to this process when standard input closes. The pipe closes however the parent exits.

@@ -1,12 +1,14 @@
 //! `roost who` lists the connected sessions.
 
 use clap::Args;
+use serde_json::json;
 
 use crate::admin::AdminError;
+use crate::admin::all_sites::Question;
 use crate::admin::sessions::{ListSessions, SessionEntry};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::table::{or_dash, table};
+use crate::cli::table::{node_at, or_dash, table};
 use crate::time::format;
 
 /// List the live sessions on all nodes of the site, with user, address and current command
@@ -17,10 +19,20 @@ pub(crate) struct WhoArgs {
     /// Show only users that match this pattern
     #[arg(value_name = "PATTERN")]
     pattern: Option<String>,
+    /// Ask the peer sites too; exits with 75 if one gives no complete answer
+    #[arg(long)]
+    all_sites: bool,
 }
 
 pub(crate) async fn run(context: &Context, args: &WhoArgs) -> Result<Exit, AdminError> {
-    context.on_site(ListSessions { pattern: args.pattern.clone() }, |sessions| text(sessions)).await
+    let list = ListSessions { pattern: args.pattern.clone() };
+    if !args.all_sites {
+        return context.on_site(list, |sessions| text(sessions)).await;
+    }
+
+    let all = Question::Sessions(list).put_to_all(context).await?;
+    context.respond(text(&all.sessions), json!(all.sessions)).await?;
+    Ok(Exit::of_answers(&all.unreachable_sites))
 }
 
 fn text(sessions: &[SessionEntry]) -> String {
@@ -43,7 +55,7 @@ fn text(sessions: &[SessionEntry]) -> String {
 fn row(entry: &SessionEntry) -> [String; 10] {
     [
         entry.session.clone(),
-        entry.node.to_string(),
+        node_at(entry.site.as_deref(), entry.node),
         entry.protocol.clone(),
         or_dash(&entry.user),
         entry.remote.clone(),

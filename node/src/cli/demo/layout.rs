@@ -17,7 +17,7 @@ use super::{Account, cannot_create};
 use crate::admin::{AdminError, ErrorKind};
 use crate::server::load_config;
 use crate::server::privileges::{self, RunAs};
-use crate::server::shared_settings::{remove, set};
+use crate::settings::keys::{remove, set};
 
 /// The user that owns the mail if the demo is started as root.
 const RUN_AS: &str = "nobody";

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
+use auth::passdb::SecretText;
 use config::{Config, NodeRole};
 use nfs_compat::{DiskFs, Fs};
 use sha2::{Digest, Sha256};
@@ -10,8 +11,10 @@ use toml::{Table, Value};
 
 use super::{MachineArgs, misconfigured};
 use crate::admin::{AdminError, ErrorKind};
-use crate::server::privileges::is_root;
-use crate::server::shared_settings::{remove, set};
+use crate::server::privileges::{self, is_root};
+use crate::settings::SiteSettings;
+use crate::settings::keys::{self, remove, set};
+use crate::settings::scripts::{self, Scripts};
 
 const HEADER: &str = "# Written by `roost init` or `roost join`. Edit it freely. Checksum: ";
 const PACKAGED: [&str; 2] =
@@ -59,9 +62,21 @@ pub(super) fn resolve(address: &str) -> Result<SocketAddr, AdminError> {
         return Err(refuse(&"write a host and a port, such as 10.0.0.1:7001"));
     }
 
-    let found = address.to_socket_addrs().map_err(|error| refuse(&error))?.next();
-    let found = found.filter(|found| !found.ip().is_unspecified());
-    found.ok_or_else(|| refuse(&"write the address at which other machines reach this one"))
+    let mut found: Vec<SocketAddr> = address.to_socket_addrs().map_err(|error| refuse(&error))?.collect();
+    found.retain(|found| !found.ip().is_unspecified());
+    found.sort_by_key(|found| found.ip().is_loopback());
+
+    // Debian's /etc/hosts gives a machine's own name the address 127.0.1.1.
+    let means_loopback =
+        address.parse::<SocketAddr>().is_ok() || address.to_lowercase().starts_with("localhost:");
+    match found.first() {
+        Some(found) if means_loopback || !found.ip().is_loopback() => Ok(*found),
+        Some(found) => Err(refuse(&format_args!(
+            "here that name means {}, which other machines cannot reach. Write the IP address, or correct /etc/hosts",
+            found.ip()
+        ))),
+        None => Err(refuse(&"write the address at which other machines reach this one")),
+    }
 }
 
 fn text_of(path: &Path) -> Result<String, AdminError> {
@@ -90,19 +105,41 @@ impl Draft {
         if role == NodeRole::Edge {
             draft.set("node.state_dir", "/var/lib/roost-edge");
         }
-        if is_root() && draft.get("node.run_as").is_none() {
-            draft.set("node.run_as", if role == NodeRole::Edge { "roost-edge" } else { "roost" });
-        } else if !is_root() {
+        if !is_root() {
             remove(&mut draft.table, "node.run_as");
         }
 
         draft.apply(args)?;
+        if is_root() && draft.get("node.run_as").is_none() {
+            draft.set("node.run_as", draft.default_user());
+        }
         if role != NodeRole::Full {
             let state_dir = draft.get("node.state_dir").and_then(Value::as_str).map(PathBuf::from);
             let certificate = state_dir.unwrap_or(config::Node::default().state_dir).join("node.pem");
             draft.set("cluster.tls.certificate", text_of(&certificate)?);
         }
         Ok(draft)
+    }
+
+    /// An existing mail tree keeps its owner.
+    fn default_user(&self) -> String {
+        let root = self.get("mail.root").and_then(Value::as_str).map(PathBuf::from);
+        match self.role {
+            NodeRole::Full => privileges::user_of(&root.unwrap_or(config::Mail::default().root)),
+            NodeRole::Arbiter => None,
+            NodeRole::Edge => Some("roost-edge".to_owned()),
+        }
+        .unwrap_or_else(|| "roost".to_owned())
+    }
+
+    /// Leaves only the node's own keys, and returns the rest with those of `scripts` that it names.
+    pub(super) fn split_off_site(&mut self, mut scripts: Scripts) -> SiteSettings {
+        let site = keys::select(&self.table, |key| !keys::is_own(key));
+        self.table = keys::select(&self.table, keys::is_own);
+
+        let named = scripts::named_in(&site);
+        scripts.retain(|name, _| named.iter().any(|script| script.name == *name));
+        SiteSettings { toml: site.to_string(), scripts }
     }
 
     fn apply(&mut self, args: &MachineArgs) -> Result<(), AdminError> {
@@ -175,18 +212,6 @@ impl Draft {
         self.table.get_mut("listen").into_iter().for_each(|listen| visit(listen, from, to));
     }
 
-    /// The environment variables that the settings name.
-    pub(super) fn variables(&self) -> Vec<String> {
-        let mut values: Vec<&Value> = self.table.values().collect();
-        let mut names = Vec::new();
-        while let Some(value) = values.pop() {
-            names.extend(value.as_str().and_then(|text| text.strip_prefix("env:")).map(str::to_owned));
-            values.extend(value.as_array().into_iter().flatten());
-            values.extend(value.as_table().into_iter().flat_map(Table::values));
-        }
-        names
-    }
-
     pub(super) fn get(&self, key: &str) -> Option<&Value> {
         let (section, key) = key.split_once('.')?;
         self.table.get(section)?.get(key)
@@ -218,5 +243,25 @@ impl Draft {
         config::load(&self.text(), &self.file).map_err(|errors| {
             misconfigured(errors.iter().map(|error| error.message.as_str()).collect::<Vec<_>>().join("\n"))
         })
+    }
+}
+
+/// The environment variables that the settings name.
+pub(super) fn variables(config: &Config) -> Vec<&String> {
+    let secrets = config.secrets().into_iter();
+    secrets
+        .filter_map(|(_, secret)| if let SecretText::Environment(name) = secret { Some(name) } else { None })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_name_that_says_so_may_mean_loopback() {
+        assert!(resolve("127.0.0.1:7001").is_ok() && resolve("localhost:7001").is_ok());
+        // The resolver takes this short form for a name.
+        assert!(resolve("127.1:7001").is_err_and(|error| error.message.contains("/etc/hosts")));
     }
 }

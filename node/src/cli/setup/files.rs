@@ -14,8 +14,12 @@ use crate::admin::{AdminError, ErrorKind};
 use crate::cli::exit::eprint_line;
 use crate::roster::Roster;
 use crate::roster::store::{self, RosterStore};
+use crate::server::options;
 use crate::server::privileges::{self, RunAs};
 use crate::server::sockets::{create_directory, set_mode};
+use crate::settings::SiteSettings;
+use crate::settings::history::{self, History, Revision};
+use crate::time;
 use crate::volume::{self, startup_check};
 
 const BYTES_MAX: u64 = 1 << 20;
@@ -83,10 +87,7 @@ impl NewFiles {
 
     /// Works as the node's user.
     pub(super) fn on_volume<T>(&self, work: impl FnOnce() -> Result<T, AdminError>) -> Result<T, AdminError> {
-        match self.run_as {
-            Some(run_as) => run_as.while_acting(work).map_err(AdminError::internal)?,
-            None => work(),
-        }
+        privileges::as_node(self.run_as, work).map_err(AdminError::internal)?
     }
 
     /// Makes the mail root of a new site.
@@ -128,6 +129,27 @@ impl NewFiles {
             };
             Ok(store.change(edit)?)
         })
+    }
+
+    /// Gives a new site the first version of its settings.
+    pub(super) fn write_settings(
+        &mut self,
+        config: &Config,
+        ca_key: &str,
+        settings: SiteSettings,
+    ) -> Result<(), AdminError> {
+        settings.validate().map_err(|errors| misconfigured(errors.join("\n")))?;
+        let history = History::new(Arc::new(DiskFs::new()), &config.mail.root, ca_key);
+        let directory = history::directory(&config.mail.root);
+
+        self.on_volume(|| {
+            let version = history.current().map_err(misconfigured)?.map_or(0, |current| current.version) + 1;
+            let revision =
+                Revision { version, unix_s: time::unix_s(), node: options::node_name(config), settings };
+            history.publish(&revision).map_err(cannot_create)
+        })?;
+        self.changes.push(Change::CreatedOnVolume(directory));
+        Ok(())
     }
 
     pub(super) fn read(&self, path: &Path) -> Option<String> {

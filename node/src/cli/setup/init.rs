@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
+use clap::builder::ArgPredicate;
 use config::{Config, NodeRole};
 use nfs_compat::DiskFs;
 use rpc::pki::{self, CertificateAndKey};
@@ -11,13 +12,15 @@ use toml::Table;
 
 use super::draft::{self, Draft};
 use super::files::{NewFiles, Readers};
+use super::from_backup::{self, BackupArgs};
 use super::{MachineArgs, misconfigured};
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
 use crate::cli::exit::{Exit, print_line};
 use crate::roster::Member;
 use crate::roster::store::RosterStore;
-use crate::server::shared_settings::set;
+use crate::settings::keys::set;
+use crate::settings::scripts::Scripts;
 use crate::volume::{self, startup_check};
 
 /// As in the package's configuration, with the dashboard.
@@ -32,24 +35,37 @@ const LISTENERS: [(&str, &str); 4] = [
 ///
 /// Writes the file that --config names, and the site's CA to the directory pki beside it. A file that has been edited
 /// is not replaced. Start the node afterwards.
+///
+/// With --from-backup, the site gets the settings, the scripts and all mail of a lost one. The command first names each
+/// secret that this machine lacks, and then exits with 78 without a change.
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
     /// The address at which other machines reach this node
     #[arg(long, value_name = "HOST:PORT")]
-    address: String,
-    /// The name of the site
-    #[arg(long, value_name = "NAME", default_value = "a")]
-    site: String,
+    pub(super) address: String,
+    /// The name of the site; with --from-backup, the default is the name in the backup
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "a",
+        default_value_if("from_backup", ArgPredicate::IsPresent, None)
+    )]
+    pub(super) site: Option<String>,
     #[command(flatten)]
-    machine: MachineArgs,
+    pub(super) machine: MachineArgs,
+    #[command(flatten)]
+    pub(super) backup: BackupArgs,
 }
 
 pub(crate) fn run(args: &InitArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let file = globals.config_file();
     draft::check_unedited(&file)?;
+    if let Some(location) = &args.backup.from_backup {
+        return from_backup::run(location, args, globals);
+    }
 
     let mut settings = Table::new();
-    set(&mut settings, "cluster.site", args.site.as_str());
+    set(&mut settings, "cluster.site", args.site.clone().unwrap_or_default());
     set(&mut settings, "node.sandbox", true);
     for (key, address) in LISTENERS {
         set(&mut settings, key, vec![address]);
@@ -59,22 +75,9 @@ pub(crate) fn run(args: &InitArgs, globals: &Globals) -> Result<Exit, AdminError
     if args.machine.users.is_none() {
         draft.set_passwd_file("users".to_owned());
     }
+
     let config = draft.load()?;
-
-    let mut files = NewFiles::begin(&config, &draft.file)?;
-    files.make_mail_root(&config.mail.root)?;
-    let ca = write_ca(&mut files, &draft.file)?;
-    files.on_volume(|| check_no_other_node(&config, &ca))?;
-    files.check_volume(&config.mail.root)?;
-
-    for users in config.auth.passdb.iter().filter_map(|passdb| passdb.path.as_ref()) {
-        files.make_passwd_file(users, &config.mail.root)?;
-    }
-    files.write(&draft.file, &draft.text(), Readers::NodesGroup)?;
-    let own =
-        Member { id: config.node.id, address: args.address.clone(), is_arbiter: false, is_joining: false };
-    files.write_roster(&config, ca, |roster| roster.set_member(own.clone()))?;
-    files.keep()?;
+    create(&mut draft, &config, &args.address, None)?;
 
     print_line(if globals.json {
         json!({ "config": draft.file, "site": config.cluster.site, "id": config.node.id }).to_string()
@@ -86,6 +89,34 @@ pub(crate) fn run(args: &InitArgs, globals: &Globals) -> Result<Exit, AdminError
         )
     });
     Ok(Exit::Ok)
+}
+
+/// Writes the first node's files. With `scripts`, the site begins with one copy of its settings.
+pub(super) fn create(
+    draft: &mut Draft,
+    config: &Config,
+    address: &str,
+    scripts: Option<Scripts>,
+) -> Result<(), AdminError> {
+    let mut files = NewFiles::begin(config, &draft.file)?;
+    files.make_mail_root(&config.mail.root)?;
+    let ca = write_ca(&mut files, &draft.file)?;
+    files.on_volume(|| check_no_other_node(config, &ca))?;
+    files.check_volume(&config.mail.root)?;
+
+    match scripts {
+        Some(scripts) => files.write_settings(config, &ca.key, draft.split_off_site(scripts))?,
+        None => {
+            let mut users = config.auth.passdb.iter().filter_map(|passdb| passdb.path.as_ref());
+            users.try_for_each(|users| files.make_passwd_file(users, &config.mail.root))?;
+        }
+    }
+    files.write(&draft.file, &draft.text(), Readers::NodesGroup)?;
+
+    let own =
+        Member { id: config.node.id, address: address.to_owned(), is_arbiter: false, is_joining: false };
+    files.write_roster(config, ca, |roster| roster.set_member(own.clone()))?;
+    files.keep()
 }
 
 /// Keeps the CA of an earlier run, which edges may know.

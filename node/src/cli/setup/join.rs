@@ -22,13 +22,15 @@ use crate::admin::{AdminError, ErrorKind};
 use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::cli::{CONFIG_DEFAULT, Globals};
 use crate::context::verdict::{SET_CLOCKS, SKEW_S_MAX};
-use crate::frontend::key_files;
 use crate::frontend::listener::bind_tcp;
 use crate::roster::messages::{self, Admission, Applicant, Offer, Request};
 use crate::roster::token::Token;
 use crate::roster::{InvitedRole, Member, store};
+use crate::server::privileges::RunAs;
 use crate::server::same_tree::marker_path;
-use crate::server::shared_settings::set;
+use crate::server::{follow_settings, preflight};
+use crate::settings::keys::{self, set};
+use crate::settings::node_file::NodeFile;
 use crate::{time, volume};
 
 const EDGE_CONFIG_DEFAULT: &str = "/etc/roost-edge/roost.toml";
@@ -81,13 +83,18 @@ pub(crate) fn run(args: &JoinArgs, globals: &Globals) -> Result<Exit, AdminError
         draft.set_members(&admission.site.members);
     }
     let config = draft.load()?;
+    if let Some(scripts) = offer.scripts.clone() {
+        let settings = draft.split_off_site(scripts);
+        if let InvitedRole::Site { .. } = inviter.token.role {
+            let ca_key = files.read(&draft.file.with_file_name("pki/ca.key")).unwrap_or_default();
+            files.write_settings(&config, &ca_key, settings)?;
+        }
+    }
     files.write(&draft.file, &draft.text(), Readers::NodesGroup)?;
-
-    let mut needs = files.on_volume(|| Ok(missing_files(&config)))?;
-    needs.retain(|path| !Path::new(path).exists());
-    needs.extend(draft.variables().iter().map(|name| format!("the environment variable {name}")));
+    let run_as = files.run_as;
     files.keep()?;
-    report(&config, &draft.file, &needs, &offer.withheld, globals.json);
+
+    report(&config, &draft.file, &Lacks::of(&draft.file, run_as), &offer, globals.json);
     Ok(Exit::Ok)
 }
 
@@ -189,7 +196,15 @@ fn draft(
         InvitedRole::Node | InvitedRole::Arbiter => {}
     }
 
+    let given = keys::select(&settings, |key| !keys::is_own(key));
     let mut draft = Draft::new(file, role, settings, &args.machine)?;
+    let has_own_users = draft.get("auth.passdb") != given.get("auth").and_then(|auth| auth.get("passdb"));
+    if inviter.token.role == InvitedRole::Node && offer.scripts.is_some() && has_own_users {
+        return Err(misconfigured(
+            "the site's settings name the passwd-file of all its nodes: leave out --users",
+        ));
+    }
+
     if role != NodeRole::Full {
         let member =
             |id, is_arbiter| Member { id, address: inviter.address.clone(), is_arbiter, is_joining: false };
@@ -342,38 +357,69 @@ fn enrol(
     Ok(admission)
 }
 
-/// The files that the site's settings name, and that the node's user does not find.
-fn missing_files(config: &Config) -> Vec<String> {
-    let databases = config.auth.passdb.iter().chain(config.auth.userdb.iter());
-    let mut files = key_files::configured(config);
-    files.extend(databases.flat_map(|entry| [&entry.path, &entry.tls_ca_cert_file]).flatten());
-    files.extend(
-        [&config.cluster.tls.revoked, &config.search.ca, &config.mail.objects.ca, &config.backup.ca]
-            .into_iter()
-            .flatten(),
-    );
-
-    let missing = files.into_iter().filter(|file| !file.exists()).map(|file| file.display().to_string());
-    missing.filter(|file| !file.contains('%')).collect()
+/// What keeps the new node from serving.
+#[derive(Default)]
+struct Lacks {
+    /// Files and environment variables.
+    needs: Vec<String>,
+    /// The other errors of `roost config check`.
+    problems: Vec<String>,
 }
 
-fn report(config: &Config, file: &Path, needs: &[String], withheld: &[String], as_json: bool) {
+impl Lacks {
+    /// This drops root for good.
+    fn of(path: &Path, run_as: Option<RunAs>) -> Self {
+        let load = || {
+            let file = NodeFile::read(path)?;
+            follow_settings::take_before_start(&file, run_as).map_err(|error| vec![format!("{error:#}")])?;
+            Ok((file.load()?, file))
+        };
+        let (config, file) = match load() {
+            Ok(loaded) => loaded,
+            Err(problems) => return Self { problems, ..Self::default() },
+        };
+
+        // Root may be unable to look into the mail volume, and the node's user into a directory of keys.
+        let mut missing: Vec<&PathBuf> = config.named_files().into_iter().map(|named| named.path).collect();
+        missing.retain(|path| !path.exists());
+        let mut problems = preflight::examine(&file, &config).errors;
+        missing.retain(|path| !path.exists());
+
+        let mut needs: Vec<String> = missing.iter().map(|path| path.display().to_string()).collect();
+        needs.extend(draft::variables(&config).iter().map(|name| format!("the environment variable {name}")));
+        problems.retain(|problem| !needs.iter().any(|need| problem.contains(need)));
+        Self { needs, problems }
+    }
+}
+
+fn report(config: &Config, file: &Path, lacks: &Lacks, offer: &Offer, as_json: bool) {
+    let Lacks { needs, problems } = lacks;
+    let withheld = &offer.withheld;
     let role = config.node.role;
     let id = config.node.id;
     let site = &config.cluster.site;
+
+    if offer.is_returning {
+        eprint_line(format_args!(
+            "site {site} had settings of its own, such as [backup] and the modes for its peers. It makes no backups until \
+             you set them again"
+        ));
+    }
     if as_json {
-        let joined = json!({
-            "config": file, "site": site, "id": id, "role": role.name(), "needs": needs, "not_copied": withheld,
-        });
-        return print_line(joined);
+        return print_line(json!({
+            "config": file, "site": site, "id": id, "role": role.name(), "needs": needs, "problems": problems,
+            "not_copied": withheld,
+        }));
     }
 
-    let word = if role == NodeRole::Full { "node" } else { role.name() };
-    print_line(format_args!("{} is {word} {id} of site {site}. Start it now.", file.display()));
-    for need in needs {
-        eprint_line(format_args!("it still needs {need}"));
-    }
     if !withheld.is_empty() {
         eprint_line(format_args!("each site has its own, so these were not copied: {}", withheld.join(", ")));
     }
+    needs.iter().for_each(|need| eprint_line(format_args!("it still needs {need}")));
+    problems.iter().for_each(eprint_line);
+
+    let word = if role == NodeRole::Full { "node" } else { role.name() };
+    let when =
+        if needs.is_empty() && problems.is_empty() { "now" } else { "once `roost config check` passes" };
+    print_line(format_args!("{} is {word} {id} of site {site}. Start it {when}.", file.display()));
 }

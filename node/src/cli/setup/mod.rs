@@ -4,6 +4,7 @@
 
 mod draft;
 mod files;
+mod from_backup;
 pub(crate) mod init;
 pub(crate) mod join;
 
@@ -25,7 +26,7 @@ pub(crate) struct MachineArgs {
     /// The socket on which this node takes commands
     #[arg(long, value_name = "PATH")]
     admin_socket: Option<PathBuf>,
-    /// The user that the node runs as [default: that of the inviting node, or roost, or roost-edge]
+    /// The user that the node runs as [default: that of the inviting node, the owner of the mail tree, roost, or roost-edge]
     #[arg(long, value_name = "USER")]
     run_as: Option<String>,
     /// The passwd-file with the users

@@ -23,6 +23,13 @@ const TOKEN_BYTES_MIN: usize = 8;
 
 /// Reads and checks the configured tokens.
 pub fn load_tokens(config: &Config, keys: &KeyFiles) -> Result<Tokens> {
+    let metrics =
+        config.metrics.token.as_ref().map(|token| secret("metrics.token", &token.0, keys)).transpose()?;
+    ensure!(
+        metrics.as_deref().is_none_or(is_usable),
+        "metrics.token needs {TOKEN_BYTES_MIN} or more printable characters, without spaces"
+    );
+
     let mut api = Vec::<(String, ApiClient)>::new();
     for config::ApiToken { name, token, scope } in config.api.tokens.iter() {
         let token = match token {
@@ -31,16 +38,20 @@ pub fn load_tokens(config: &Config, keys: &KeyFiles) -> Result<Tokens> {
         };
 
         ensure!(
-            token.len() >= TOKEN_BYTES_MIN && token.bytes().all(|byte| byte.is_ascii_graphic()),
+            is_usable(&token),
             "api.tokens: the token of {name:?} needs {TOKEN_BYTES_MIN} or more printable characters, without spaces"
         );
         ensure!(
-            !api.iter().map(|(other, _)| other).chain(&config.metrics.token).any(|other| *other == token),
+            !api.iter().map(|(other, _)| other).chain(&metrics).any(|other| *other == token),
             "api.tokens: the token of {name:?} is used twice"
         );
         api.push((token, ApiClient { name: name.clone(), scope: *scope }));
     }
-    Ok(Tokens { metrics: config.metrics.token.clone(), api: api.into() })
+    Ok(Tokens { metrics, api: api.into() })
+}
+
+fn is_usable(token: &str) -> bool {
+    token.len() >= TOKEN_BYTES_MIN && token.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 pub(super) fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> {

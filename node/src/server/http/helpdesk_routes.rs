@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::route::{ApiCall, ApiRoute, Page, Paging, get};
 use super::routes::NoParameters;
 use crate::admin::activity::{ListActivity, Topic};
+use crate::admin::all_sites::Question;
 use crate::admin::sites::{GetReplicationStatus, NodePeers};
 use crate::admin::{AdminError, SiteOperation as _};
 use crate::telemetry::activity::Activity;
@@ -80,6 +81,9 @@ struct ActivityFilter {
     /// The most items in the reply, 100 by default
     #[schemars(range(max = 1000))]
     limit: Option<usize>,
+    /// Ask the peer sites too
+    #[serde(default)]
+    all_sites: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -93,7 +97,11 @@ async fn activity(call: ApiCall, filter: ActivityFilter) -> Result<ActivityList,
     let limit = filter.limit.unwrap_or(crate::admin::activity::LIMIT_DEFAULT);
     let list = ListActivity { user: call.user, only: filter.only, matching: filter.matching, limit };
 
-    let items = list.run(&call.context).await?;
+    let items = if filter.all_sites {
+        Question::Activity(list).put_to_all(&call.context).await?.activity
+    } else {
+        list.run(&call.context).await?
+    };
     Ok(ActivityList { items, warning: Some(call.context.warnings()).filter(|text| !text.is_empty()) })
 }
 

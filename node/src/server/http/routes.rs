@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::route::{ApiCall, ApiRoute, Page, Paging, delete, get, post};
 use crate::admin::accounts::{AccountEntry, ListAccounts};
+use crate::admin::all_sites::Question;
 use crate::admin::cluster::members::{AddNode, DrainNode, MakeLeader, RemoveNode, UndrainNode};
 use crate::admin::cluster::status::GetClusterStatus;
 use crate::admin::deletion::{DeleteAccount, MergeAccount};
@@ -175,13 +176,25 @@ async fn replication(call: ApiCall, paging: Paging) -> Result<Page<NodePeers>, A
 struct SessionFilter {
     /// Only users that match, as in *@example.org
     pattern: Option<String>,
+    /// Ask the peer sites too
+    #[serde(default)]
+    all_sites: bool,
     #[serde(flatten)]
     paging: Paging,
 }
 
 async fn sessions(call: ApiCall, filter: SessionFilter) -> Result<Page<SessionEntry>, AdminError> {
-    let sessions = ListSessions { pattern: filter.pattern }.run(&call.context).await?;
-    Ok(call.page(&filter.paging, sessions, |entry| format!("{}-{}", entry.node, entry.session)))
+    let list = ListSessions { pattern: filter.pattern };
+    let sessions = if filter.all_sites {
+        Question::Sessions(list).put_to_all(&call.context).await?.sessions
+    } else {
+        list.run(&call.context).await?
+    };
+
+    let key = |entry: &SessionEntry| {
+        format!("{}-{}{}", entry.node, entry.session, entry.site.as_deref().unwrap_or_default())
+    };
+    Ok(call.page(&filter.paging, sessions, key))
 }
 
 async fn holds(call: ApiCall, paging: Paging) -> Result<Page<LegalHold>, AdminError> {
@@ -199,9 +212,21 @@ async fn account(call: ApiCall, _: NoParameters) -> Result<AccountEntry, AdminEr
     list.run(&call.context).await?.pop().ok_or_else(|| AdminError::no_user(&call.user))
 }
 
-async fn kick(call: ApiCall, _: NoParameters) -> Result<KickReply, AdminError> {
-    let reply = KickUser { user: call.user }.run(&call.context).await?;
-    if !reply.unreachable.is_empty() {
+#[derive(Deserialize, JsonSchema)]
+struct KickScope {
+    /// End the sessions at the peer sites too
+    #[serde(default)]
+    all_sites: bool,
+}
+
+async fn kick(call: ApiCall, scope: KickScope) -> Result<KickReply, AdminError> {
+    let kick = KickUser { user: call.user };
+    let reply = if scope.all_sites {
+        kick.at_all_sites(&call.context).await?
+    } else {
+        kick.run(&call.context).await?
+    };
+    if !reply.is_complete() {
         return Err(AdminError::try_again(call.context.warnings()));
     }
     Ok(reply)

@@ -104,8 +104,9 @@ fn a_lost_site_returns() {
     let seen_uid = save(&node, "INBOX");
 
     lose_site(&mut node);
-    let [restore] = commands(RECOVERY, "All sites are lost");
-    run(&node, restore).ok();
+    // The node has kept its files. `joining::total_loss` starts with none.
+    assert!(RECOVERY.contains("start the node and run `roost restore -A`"));
+    run(&node, "restore -A").ok();
     assert_eq!(listing(&node), before);
     assert!(save(&node, "INBOX") > seen_uid + 1_000_000);
 

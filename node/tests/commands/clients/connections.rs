@@ -143,7 +143,7 @@ fn a_root_only_key_is_served_and_a_renewed_key_is_loaded_once_readable() {
     assert!(presents(address, "mail.example.org", &first));
     let renewed = certificate(&node, "mail", "mail.example.org", 0o600);
     assert!(presents(address, "mail.example.org", &first));
-    assert!(node.log().contains("restart the node, or let the user"));
+    assert!(node.log().contains("run `roost config reload` as root, or let the user"));
     // A renewal hook would do this. It does not change the modification time.
     std::fs::set_permissions(node.path("mail.key"), std::fs::Permissions::from_mode(0o644)).unwrap();
     assert!(presents(address, "mail.example.org", &renewed));

@@ -4,6 +4,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -15,11 +17,15 @@ use testkit::roost::{has_logged_ready, serve};
 
 use crate::fixtures::node::{ADA, CliOutput, GRACE, ROOST, TIMEOUT, connect_tcp, eventually, run};
 
+/// Leaves the processor to the nodes.
+const DELIVERY_PAUSE: Duration = Duration::from_millis(100);
+
 pub(crate) struct Machine {
     process: Option<ServerProcess>,
     directory: TempDir,
     pub(crate) peer: SocketAddr,
     pub(crate) imap: SocketAddr,
+    pub(crate) jmap: SocketAddr,
     lmtp: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) environment: Vec<(&'static str, String)>,
@@ -29,8 +35,8 @@ impl Machine {
     pub(crate) fn blank() -> Self {
         let directory = tempfile::Builder::new().prefix("roost-test").tempdir().unwrap();
         std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        let [peer, imap, lmtp, http] = [(); 4].map(|()| testkit::reserve_port());
-        Self { process: None, directory, peer, imap, lmtp, http, environment: Vec::new() }
+        let [peer, imap, jmap, lmtp, http] = [(); 5].map(|()| testkit::reserve_port());
+        Self { process: None, directory, peer, imap, jmap, lmtp, http, environment: Vec::new() }
     }
 
     /// The first node of a site with Ada and Grace, not started yet.
@@ -63,6 +69,7 @@ impl Machine {
         ];
         if role != "arbiter" {
             flags.push(format!("--listen=imap={}", self.imap));
+            flags.push(format!("--listen=jmap={}", self.jmap));
         }
         if !["arbiter", "edge"].contains(&role) {
             flags.push(format!("--listen=lmtp={}", self.lmtp));
@@ -113,12 +120,39 @@ impl Machine {
         std::fs::write(self.config(), format!("{}\n{sections}\n", self.config_text())).unwrap();
     }
 
+    /// Writes a file that the node may read, and returns its path.
+    pub(crate) fn write(&self, name: &str, text: impl AsRef<[u8]>) -> String {
+        let path = self.path(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, text).unwrap();
+        path.display().to_string()
+    }
+
+    #[track_caller]
+    pub(crate) fn edit_config(&self, old: &str, new: &str) {
+        let text = self.config_text();
+        assert!(text.contains(old), "{text}");
+        std::fs::write(self.config(), text.replace(old, new)).unwrap();
+    }
+
+    /// Runs `config apply` with the site's present settings and these sections.
+    pub(crate) fn apply(&self, sections: &str, flag: &str) -> CliOutput {
+        let mut settings: toml::Table = self.roost("config export").ok().parse().unwrap();
+        roost::settings::keys::overlay(&mut settings, &sections.parse().unwrap());
+        self.roost(&format!("config apply {} {flag}", self.write("operator/site.toml", settings.to_string())))
+    }
+
+    /// Starts the node again if it has exited for a restart, as systemd does.
+    pub(crate) fn supervise(&mut self) {
+        if self.process.as_mut().unwrap().poll_exit().unwrap().is_some_and(|exit| exit.code() == Some(75)) {
+            self.launch();
+        }
+    }
+
     /// For a test that allows no failed request. On a busy machine, a debug build can stall for the default lease
     /// while it moves buckets to a new node.
     pub(crate) fn lengthen_lease(&self) {
-        let text = self.config_text();
-        assert!(text.contains("[cluster]\n"), "{text}");
-        std::fs::write(self.config(), text.replace("[cluster]\n", "[cluster]\nlease = \"20s\"\n")).unwrap();
+        self.edit_config("[cluster]\n", "[cluster]\nlease = \"20s\"\n");
     }
 
     pub(crate) fn is_blank(&self) -> bool {
@@ -184,6 +218,21 @@ impl Machine {
         let delivered = Lmtp::connect(self.lmtp, TIMEOUT)
             .and_then(|mut lmtp| lmtp.deliver("sender@example.net", &[user], message.as_bytes()));
         delivered.is_ok_and(|results| matches!(results[..], [Ok(())]))
+    }
+
+    /// Runs `work` while mail for Ada arrives at this node, none of which may fail. Returns the number of messages too.
+    pub(crate) fn while_mail_arrives<T>(&self, work: impl FnOnce() -> T) -> (T, usize) {
+        let (working, is_done) = std::sync::mpsc::channel::<()>();
+        std::thread::scope(|scope| {
+            let sender = scope.spawn(move || {
+                let goes_on =
+                    |_: &usize| is_done.recv_timeout(DELIVERY_PAUSE) == Err(RecvTimeoutError::Timeout);
+                (1..).take_while(goes_on).inspect(|number| self.deliver(&number.to_string())).count()
+            });
+            let outcome = work();
+            drop(working);
+            (outcome, sender.join().unwrap())
+        })
     }
 
     #[track_caller]

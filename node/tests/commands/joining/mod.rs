@@ -1,7 +1,13 @@
-//! `roost init`, `invite` and `join`, the arbiter, and `roost cluster recover`.
+//! A site that is made with `roost init`, `invite` and `join`: its members, their addresses, its settings and its loss.
 
+mod addresses;
+mod all_sites;
 mod arbiter;
+mod certificates;
+mod differences;
 pub(crate) mod machine;
 mod recovery;
+mod settings;
 mod sites;
 mod tokens;
+mod total_loss;

@@ -1,9 +1,7 @@
 //! Sites and edges that join while mail arrives.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use super::machine::Machine;
-use crate::fixtures::node::{ADA, eventually};
+use crate::fixtures::node::{ADA, TIMEOUT, eventually};
 
 #[test]
 fn nodes_a_site_and_an_edge_join_while_mail_arrives_and_outlive_the_first_node() {
@@ -12,17 +10,10 @@ fn nodes_a_site_and_an_edge_join_while_mail_arrives_and_outlive_the_first_node()
     let mut open_session = first.log_in(ADA, "secret");
 
     // The edge and site b join before the nodes that they have to learn of.
-    let is_done = AtomicBool::new(false);
-    let (others, count) = std::thread::scope(|scope| {
-        let sender = scope.spawn(|| {
-            let numbers = (1..).take_while(|_| !is_done.load(Ordering::Relaxed));
-            numbers.inspect(|number| first.deliver(&number.to_string())).map(|_| pause()).count()
-        });
-        let stops_sender = SetOnDrop(&is_done);
+    let (others, count) = first.while_mail_arrives(|| {
         let others = ["edge", "site b", "node", "node"].map(|role| first.invite(role));
         first.verdict(0, "3 of 3 nodes ready, site b is");
-        drop(stops_sender);
-        (others, sender.join().unwrap())
+        others
     });
     let [edge, mut b1, a2, a3] = others;
     open_session.request("b NOOP", "b OK");
@@ -48,19 +39,6 @@ fn nodes_a_site_and_an_edge_join_while_mail_arrives_and_outlive_the_first_node()
     assert!(selected.contains(&format!("* {} EXISTS", sent.len())), "{selected}");
 }
 
-/// Leaves the processor to the nodes.
-fn pause() {
-    std::thread::sleep(std::time::Duration::from_millis(100));
-}
-
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 #[test]
 fn a_third_site_meets_the_second_and_a_removed_site_gets_no_more_mail() {
     let a = Machine::first();
@@ -84,6 +62,7 @@ fn a_third_site_meets_the_second_and_a_removed_site_gets_no_more_mail() {
     b.waits_for(&["one", "two"]);
     assert!(!a.verdict(0, "site b is").contains("site c"));
     assert_eq!(c.subjects(), ["one"]);
+    c.verdict(2, "has removed this site");
 }
 
 #[test]
@@ -125,7 +104,11 @@ fn a_lost_site_does_not_start_empty_and_joins_again() {
     assert!(a.log().contains("does not know the members and peers"), "{}", a.log());
 
     b.verdict(1, "site a is cut off");
-    let again = b.invite("site a");
+    let again = Machine::blank();
+    let root = again.path("mail");
+    let joined = again.set_up(&["join", &b.token("site a"), "--mail-root", root.to_str().unwrap()], "site");
+    assert!(joined.code == 0 && joined.stderr.contains("makes no backups"), "{joined:?}");
+    let again = again.started();
     again.waits_for(&["one"]);
     again.deliver("two");
     b.waits_for(&["one", "two"]);
@@ -159,4 +142,43 @@ fn a_policy_in_the_file_restricts_a_site_that_joins() {
     });
     assert!(b.config_text().contains("slot = 5") && b.subjects().is_empty());
     a.verdict(1, "differ in replication.site.users");
+}
+
+#[test]
+fn a_site_with_an_arbiter_completes_the_refill_of_its_peer() {
+    let a = Machine::first();
+    let _members = [a.invite("node"), a.invite("arbiter")];
+    a.verdict(0, "3 of 3 nodes ready");
+    a.deliver("one");
+
+    let b = a.invite("site b");
+    b.verdict(0, "site a is");
+    let ready = testkit::http::get(b.http, "/readyz?for=traffic", None, TIMEOUT).unwrap();
+    assert!(ready.starts_with("HTTP/1.1 200"), "{ready}");
+}
+
+#[test]
+fn a_node_that_cannot_serve_gets_no_vote() {
+    let mut first = Machine::initialized(None);
+    first.write("etc/spam.sieve", "keep;");
+    first.configure("[sieve]\nbefore = ['spam.sieve']");
+    first.lengthen_lease();
+    first.start();
+
+    let mut second = Machine::blank();
+    let joined = second.set_up(&["join", &first.token("node")], "node");
+    assert!(
+        joined.stderr.contains("it still needs") && joined.stderr.contains("etc/spam.sieve"),
+        "{joined:?}"
+    );
+    assert!(!joined.ok().contains("Start it now"));
+
+    second.launch();
+    assert_eq!(second.exit_code(), Some(78));
+    first.deliver("alone");
+    assert_eq!(first.nodes().iter().filter(|node| node["role"] == "voter").count(), 0);
+
+    second.write("etc/spam.sieve", "keep;");
+    second.start();
+    first.verdict(0, "2 of 2 nodes ready");
 }

@@ -246,3 +246,33 @@ fn an_edge_and_an_arbiter_renew_their_certificates() {
     eventually("the site has its majority", || machines[2].accepts(ADA, "late").then_some(()));
     machines[0].log_in(ADA, "secret").request("b SELECT INBOX", "b OK");
 }
+
+#[test]
+fn an_edge_whose_certificate_has_expired_is_told_to_join_again() {
+    let Some(after_expiry) = ahead(390) else { return };
+    let first = Machine::first();
+    let mut edge = first.enrol("edge");
+
+    edge.environment = after_expiry;
+    edge.launch();
+    assert_eq!(edge.exit_code(), Some(78));
+    assert!(
+        edge.log().contains("has expired") && edge.log().contains("`roost invite edge`"),
+        "{}",
+        edge.log()
+    );
+}
+
+#[test]
+fn init_runs_the_node_as_the_owner_of_an_existing_tree() {
+    if !crate::fixtures::node::has_root() {
+        return;
+    }
+    let machine = Machine::blank();
+    let [root, state] = ["mail", "state"].map(|name| machine.path(name).display().to_string());
+    std::fs::create_dir(&root).unwrap();
+    std::os::unix::fs::chown(&root, Some(5000), Some(5001)).unwrap();
+
+    machine.roost(&format!("init --address {} --mail-root {root} --state-dir {state}", machine.peer)).ok();
+    assert!(machine.config_text().contains("run_as = \"5000:5001\""), "{}", machine.config_text());
+}

@@ -12,6 +12,7 @@ mod webhooks;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use crate::fixtures::node::{CliOutput, ROOST};
 
@@ -34,10 +35,18 @@ fn installed(name: &str) -> Option<PathBuf> {
     path.exists().then_some(path)
 }
 
-/// Writes `NAME.pem` and `NAME.key`.
-fn certificate(name: &Path, days: u32) {
-    let script = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=x -days $1 -keyout $0.key -out $0.pem && chmod a+r $0.key";
-    output(Command::new("sh").args(["-c", script]).arg(name).arg(days.to_string())).ok();
+/// Writes `NAME.pem` and `NAME.key`, for a certificate with a lifetime of 90 days.
+fn certificate(name: &Path, days_left: u32) {
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    let mut params = rcgen::CertificateParams::new(["x".to_owned()]).unwrap();
+    params.not_after = (SystemTime::now() + DAY * days_left).into();
+    params.not_before = params.not_after - DAY * 90;
+
+    let key = rcgen::KeyPair::generate().unwrap();
+    let path = |extension| format!("{}.{extension}", name.display());
+    std::fs::write(path("key"), key.serialize_pem()).unwrap();
+    std::fs::write(path("pem"), params.self_signed(&key).unwrap().pem()).unwrap();
 }
 
 fn has_landlock() -> bool {

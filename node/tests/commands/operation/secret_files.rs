@@ -36,7 +36,7 @@ fn a_reload_names_the_files_that_it_cannot_read() {
 
     let text = node.roost(&["config", "reload"]).ok();
     for name in ["private/token", "private/mail.pem"] {
-        assert!(text.lines().any(|line| line.contains(name) && line.contains("restart")), "{text}");
+        assert!(text.lines().any(|line| line.contains(name) && line.contains("as root")), "{text}");
     }
     node.signal(Signal::SIGHUP);
     eventually("the warning", || node.log().contains("mail.key: not reloaded").then_some(()));
@@ -62,7 +62,7 @@ fn a_reload_names_a_changed_file_that_is_read_only_at_the_start() {
 }
 
 #[test]
-fn the_import_says_that_a_private_certificate_needs_a_restart() {
+fn the_import_says_that_a_private_certificate_needs_a_hook() {
     let node = node_with_private_files();
     node.write("dovecot.conf", "ssl_cert = <@DIR@/private/mail.pem\nssl_key = <@DIR@/private/mail.key\n");
     let notes = || node.roost(&["config", "import", node.path("dovecot.conf").to_str().unwrap()]).stderr;

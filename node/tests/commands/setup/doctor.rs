@@ -67,7 +67,7 @@ fn a_node_refuses_to_start_if_its_mail_tree_is_replaced_by_an_empty_directory() 
     std::fs::create_dir(&mail).unwrap();
     let config = node.path("roost.toml");
     let serve = ["serve", "--config", config.to_str().unwrap()];
-    let output = run(&serve, b"").fails(78);
+    let output = run(&serve, b"").fails(75);
     assert!(
         output.contains("the volume is not mounted") && output.contains("served-volume first"),
         "{output}"

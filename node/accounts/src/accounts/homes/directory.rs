@@ -173,6 +173,7 @@ impl AccountDirectory {
     /// The account's user and location, as far as the catalog has them.
     pub fn recorded_user(&self, entry: &Entry) -> UserRecord {
         UserRecord {
+            app_password: None,
             user: entry.user().clone(),
             account: entry.record.key.clone(),
             home: entry.stored().map(|placement| self.homes.field_for(&self.absolute(&placement.home))),

@@ -5,5 +5,6 @@ pub(super) mod attention;
 mod heal_metrics;
 pub mod removals;
 mod replication_events;
+pub mod revocations;
 pub mod text_index;
 pub mod virtuals;

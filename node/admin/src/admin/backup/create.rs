@@ -24,6 +24,7 @@ use crate::services::backup::BackupError;
 use crate::services::backup::mark::MarkReader;
 use crate::services::backup::save::{AccountSaver, Coverage, SavedAccount};
 use crate::services::backup::status::BackupStatus;
+use crate::settings::saved::SavedSettings;
 use crate::time;
 use crate::volume::io_pool::IoKind;
 
@@ -161,6 +162,8 @@ impl BackUpSite {
             distribute(context, accounts, |buckets| BackUpShare { buckets, force }).await;
         failures.extend(listing.failure.map(Failure::general).filter(|failure| !failures.contains(failure)));
 
+        failures.extend(save_settings(context, &repository).await.err().map(Failure::general));
+
         if done.written_us.len() > 1 {
             let visible = services.backups.with(&repository, Repository::last_runs).await?;
             for (node, time_us) in done.written_us {
@@ -175,6 +178,16 @@ impl BackUpSite {
         }
         Ok(Report { done: done.created, failures })
     }
+}
+
+async fn save_settings(context: &AdminContext, repository: &Repository) -> Result<(), AdminError> {
+    let Some(file) = context.running.settings.file.lock().clone() else { return Ok(()) };
+    let backups = &context.running.services.backups;
+
+    let saved = backups.run(move || SavedSettings::of(&file)).await?;
+    let saved = saved.map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("; ")))?;
+    let json = serde_json::to_vec_pretty(&saved).map_err(AdminError::internal)?;
+    Ok(backups.with(repository, move |repository| repository.write_settings(json, time::unix_us())).await?)
 }
 
 fn record_run(status: &mut BackupStatus, started_at: i64, failures: &[Failure]) {

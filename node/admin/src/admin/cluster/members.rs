@@ -150,6 +150,21 @@ impl SiteOperation for AddNode {
             ))
         })?;
 
+        let applied = running.roster.applied();
+        if let Some(entry) = applied.cluster.member.iter().find(|member| member.id == node)
+            && entry.peer != address
+            && before.as_ref().is_some_and(votes)
+        {
+            return Err(AdminError::new(
+                ErrorKind::Config,
+                format!(
+                    "[[cluster.member]] gives node {node} the address {}, which takes precedence. Change it on each \
+                     member, and run `roost config reload` there",
+                    entry.peer
+                ),
+            ));
+        }
+
         let started = time::now();
         with_progress(context, node, change(locking, MemberChange::Add { node, address: address.clone() }))
             .await?;

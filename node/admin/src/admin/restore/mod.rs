@@ -102,6 +102,17 @@ impl SiteOperation for Restore {
         } else {
             self.restore_backups(context, &mut report).await?;
         }
+
+        let is_whole_site = self.user.is_none() && !self.options.dry_run && !self.options.is_partial();
+        if is_whole_site && report.check().is_ok() {
+            let replicator = Arc::clone(&context.running.replicator);
+            context
+                .running
+                .services
+                .threads
+                .run_command(move || replicator.note_complete_restore())
+                .await??;
+        }
         report.accounts.sort_by(|one, other| one.user.cmp(&other.user));
         Ok(report)
     }

@@ -430,6 +430,10 @@ impl Backend {
     }
 
     fn finish_login(&self, ticket: Ticket, checked: LoginVerdict) -> BackendFuture {
+        if let auth::LoginOutcome::Ok(record) = &checked.outcome {
+            self.services.sessions.set_app_password(&self.session, record.app_password);
+        }
+
         let services = Arc::clone(&self.services);
         let facts = self.facts;
         Box::pin(async move { (ticket, BackendStep::Opened(services.admit_login(checked, &facts).await)) })

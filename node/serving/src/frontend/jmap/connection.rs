@@ -38,6 +38,7 @@ pub(super) struct Connection {
     pub(super) client: JmapClient,
     /// The user of the latest request.
     pub(super) user: Mutex<Option<String>>,
+    pub(super) app_password: Mutex<Option<auth::app_password::AppPasswordId>>,
     /// The time that a request's body may take.
     pub(super) body_timeout: Duration,
     pub(super) stopping: watch::Receiver<bool>,
@@ -56,6 +57,7 @@ impl JmapService {
             service: Arc::clone(self),
             client,
             user: Mutex::default(),
+            app_password: Mutex::default(),
             body_timeout: listeners.output_stall,
             stopping: stopping.clone(),
         });

@@ -24,7 +24,7 @@ use super::connection::Connection;
 use super::problem::Refusal;
 use crate::time;
 
-/// A changed password or a revoked app password works for this long, unless the user's sessions are ended.
+/// A changed password works for this long, unless the user's sessions are ended.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 const REMEMBERED_MAX: usize = 100_000;
 
@@ -35,8 +35,16 @@ pub(super) struct Logins(Mutex<HashMap<[u8; 32], Remembered>>);
 struct Remembered {
     record: Arc<UserRecord>,
     checked: Instant,
+    versions: Versions,
+}
+
+/// A login is checked again when one of these has changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Versions {
     /// A rename or a deletion can give the name to someone else.
-    users_version: u64,
+    users: u64,
+    /// The operator has ended sessions.
+    logins: u64,
 }
 
 impl Logins {
@@ -48,11 +56,11 @@ impl Logins {
         self.0.lock().retain(|_, login| login.record.user.as_str() != user);
     }
 
-    fn get(&self, key: &[u8; 32], users_version: u64) -> Option<Arc<UserRecord>> {
+    fn get(&self, key: &[u8; 32], versions: Versions) -> Option<Arc<UserRecord>> {
         let all = self.0.lock();
         let login = all
             .get(key)
-            .filter(|login| login.checked.elapsed() < REMEMBERED_FOR && login.users_version == users_version);
+            .filter(|login| login.checked.elapsed() < REMEMBERED_FOR && login.versions == versions);
         login.map(|login| Arc::clone(&login.record))
     }
 
@@ -124,9 +132,11 @@ impl Connection {
         let services = &self.service.services;
         let key: [u8; 32] =
             Sha256::digest(format!("{facts:?} {:?} {credentials}", self.client.mechanisms)).into();
-        let users_version = services.directory.version();
-        if let Some(record) =
-            self.service.logins.get(&key, users_version).filter(|_| services.standby.reason().is_none())
+        let versions =
+            Versions { users: services.directory.version(), logins: services.sessions.logins_version() };
+        if let Some(record) = self.service.logins.get(&key, versions)
+            && services.standby.reason().is_none()
+            && !record.app_password.is_some_and(|password| services.sessions.is_revoked(password))
         {
             return Ok(record);
         }
@@ -137,7 +147,7 @@ impl Connection {
         let verdict = self.check(credentials, facts).await.ok_or(LoginFailed::MechanismUnavailable)?;
         let record = Arc::new(services.conclude_login(verdict, facts).await?);
 
-        self.service.logins.insert(key, Remembered { record: Arc::clone(&record), checked, users_version });
+        self.service.logins.insert(key, Remembered { record: Arc::clone(&record), checked, versions });
         Ok(record)
     }
 
@@ -174,6 +184,11 @@ impl Connection {
     fn admit(&self, record: &UserRecord, facts: &LoginContext) -> Result<(), LoginFailed> {
         let services = &self.service.services;
         let user = record.user.as_str();
+        let mut tagged = self.app_password.lock();
+        if std::mem::replace(&mut *tagged, record.app_password) != record.app_password {
+            services.sessions.set_app_password(&self.client.registration.id(), record.app_password);
+        }
+
         let mut latest = self.user.lock();
         if latest.as_deref() == Some(user) {
             return Ok(());

@@ -89,7 +89,7 @@ impl AccountSaver {
             let lock =
                 unless_stuck(&load, services.backups.lock(model::user::account_id(&user.account))).await?;
             let account = services.unopened(user).await?;
-            services.quotas.apply(&account, user.user.as_str(), &user.extra);
+            services.quotas.read().apply(&account, user.user.as_str(), &user.extra);
 
             let in_use = account.use_for_backup();
             let captured = self.capture(account, generation).await?;

@@ -15,7 +15,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{SelectedUsers, UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
-use crate::server::{load_config, mark_restored};
+use crate::server::{follow_settings, mark_restored};
 
 #[derive(Debug, Args)]
 pub(crate) struct AffectedUsers {
@@ -75,7 +75,8 @@ pub(super) async fn restored(context: &Context, users: &AffectedUsers) -> Result
 
 /// `account restored --all` without a running node.
 pub(crate) fn restored_while_stopped(globals: &Globals) -> Result<Exit, AdminError> {
-    let config = load_config(&globals.config_file())
+    let config = follow_settings::read_file(&globals.config_file())
+        .and_then(|file| file.load())
         .map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
     mark_restored::run(&config).map_err(|error| AdminError::try_again(format!("{error:#}")))?;
 

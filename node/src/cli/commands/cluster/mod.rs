@@ -3,6 +3,7 @@
 mod move_account;
 pub(crate) mod pki;
 pub(crate) mod rebuild;
+pub(crate) mod restart;
 mod status;
 
 use clap::{Args, Subcommand};
@@ -22,10 +23,11 @@ pub(crate) enum ClusterCommand {
     ///
     /// Exits with 75 if there is no leader.
     Status,
-    /// Add a node; it catches up with the log and then becomes a voter
+    /// Add a node, or give a member a new address
     ///
-    /// Start the node first, with all members of the site, including itself, in `[[cluster.member]]`. It
-    /// waits until it is added.
+    /// Start a new node first, with all members of the site, including itself, in `[[cluster.member]]`. It
+    /// waits until it is added, catches up with the log and then becomes a voter. A member must already listen at
+    /// its new address.
     Add(AddArgs),
     /// Drain a node and remove it permanently
     ///
@@ -38,6 +40,7 @@ pub(crate) enum ClusterCommand {
     Drain(DrainArgs),
     /// Let a drained node own accounts again
     Undrain(NodeArgs),
+    Restart(restart::RestartArgs),
     /// Make another node the leader
     TransferLeader(NodeArgs),
     /// Move a user's bucket, with all its accounts, to a node and report the time taken
@@ -149,6 +152,7 @@ pub(crate) async fn run(context: &Context, command: ClusterCommand) -> Result<Ex
             let node = of.id(context).await?;
             context.on_site(UndrainNode { node }, |_| format!("node {node} may own accounts again\n")).await
         }
+        ClusterCommand::Restart(args) => restart::run_step(context, &args).await,
         ClusterCommand::TransferLeader(of) => {
             let node = of.id(context).await?;
             context.on_site(MakeLeader { node }, |_| format!("node {node} leads\n")).await

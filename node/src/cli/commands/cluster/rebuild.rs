@@ -5,11 +5,12 @@ use serde_json::json;
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
 use crate::cli::exit::{Exit, eprint_line, print_line};
-use crate::server::load_config;
+use crate::server::follow_settings;
 use crate::server::rebuild_cluster::Purpose;
 
 pub(crate) fn run(globals: &Globals, purpose: Purpose) -> Result<Exit, AdminError> {
-    let config = load_config(&globals.config_file())
+    let config = follow_settings::read_file(&globals.config_file())
+        .and_then(|file| file.load())
         .map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
     let mut report = |line: String| eprint_line(line);
     let rebuilt = crate::server::rebuild_cluster::run(config, purpose, &mut report)

@@ -51,9 +51,11 @@ impl Preview {
         let open = |source: &_| options::user_source(source, &keys, &scripts).map_err(Into::into);
         let storage =
             Arc::new(UnservedVolume { homes: homes.clone(), location: config.mail.location.clone() });
-        let auth = runtime.block_on(async {
-            Authenticator::new(config.auth_options([0; 32]), Arc::clone(&fs), storage, &open)
-        });
+        let auth_options = options::auth(&config, &keys, [0; 32]);
+        let auth_options =
+            auth_options.map_err(|error| AdminError::new(ErrorKind::Config, format!("{error:#}")))?;
+        let auth =
+            runtime.block_on(async { Authenticator::new(auth_options, Arc::clone(&fs), storage, &open) });
         let auth = auth.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
 
         Ok(Self { names: protocols::names(&config), config, fs, auth, homes, runtime })

@@ -112,14 +112,14 @@ function describe({ kind, why, mailbox, to, messages, from, message_id: id, siev
 /** @type {(user: string, only: string, matching: string) => Promise<Content[]>} */
 async function activityTable(user, only, matching) {
   const limit = String(matching === "" ? ACTIVITY_ROWS : 10 * ACTIVITY_ROWS);
-  const found = await call("GET", path`/accounts/${user}/activity`, { only, matching, limit });
+  const found = await call("GET", path`/accounts/${user}/activity`, { only, matching, limit, all_sites: true });
   const rows = found.items.map((/** @type {any} */ activity) => {
     const client = [activity.service, activity.remote].filter(Boolean).join(" ");
-    return [when(activity.unix_ms), describe(activity), client];
+    return [when(activity.unix_ms), describe(activity), client, activity.site];
   });
 
   const more = rows.length < Number(limit) ? [] : [faint(`These are the newest ${limit}.`)];
-  return [...warnings(found), table(["Time", "", "Client"], rows, "Nothing is recorded at this site."), ...more];
+  return [...warnings(found), table(["Time", "", "Client", "Site"], rows, "Nothing is recorded."), ...more];
 }
 
 /** @type {(user: string) => HTMLElement} */
@@ -137,24 +137,25 @@ const mailPanel = (user) =>
 /** @type {(user: string, mayAct: boolean) => HTMLElement} */
 const sessionsPanel = (user, mayAct) =>
   panel("Sessions", async () => {
-    const found = await list("/sessions", { pattern: user });
-    const rows = found.items.map((session) => [`${session.protocol} ${session.remote}`, when(session.since_unix_s * 1000)]);
-    const effect = "The user's mail programs are disconnected at this site. They can log in again.";
+    const found = await list("/sessions", { pattern: user, all_sites: "true" });
+    const rows = found.items.map((session) => [`${session.protocol} ${session.remote}`, when(session.since_unix_s * 1000), session.site]);
+    const effect = "The user's mail programs are disconnected at all sites. They can log in again.";
     const end = () =>
       act("End sessions", ["End all sessions of ", named(user), "?"], effect, async () => {
-        const { kicked } = await call("POST", path`/accounts/${user}/kick`);
+        const { kicked } = await call("POST", path`/accounts/${user}/kick`, { all_sites: true });
         return `Ended ${counted(kicked, "session")}.`;
       });
 
-    const actions = mayAct && rows.length > 0 ? [form("End sessions", end)] : [];
-    return [...warnings(found), table(["Client", "Since"], rows, "None."), ...actions];
+    // A JMAP client can be logged in without a connection.
+    const actions = mayAct ? [form("End sessions", end)] : [];
+    return [...warnings(found), table(["Client", "Since", "Site"], rows, "None."), ...actions];
   });
 
 /** @type {(user: string, mayAct: boolean) => HTMLElement} */
 const passwordsPanel = (user, mayAct) =>
   panel("App passwords", async () => {
     const { items } = await list(path`/accounts/${user}/passwords`);
-    const effect = "It stops working for new logins at all sites. This cannot be undone.";
+    const effect = "It stops working at all sites, and its sessions end. This cannot be undone.";
     /** @type {(label: string) => Promise<void>} */
     const revoke = (label) =>
       act("Revoke", ["Revoke the app password ", named(label), "?"], effect, async () => {
@@ -212,14 +213,22 @@ async function restoreFolder(user, mailbox, at) {
   /** @type {(isDryRun: boolean) => Promise<any>} */
   const restore = async (isDryRun) => {
     const report = await call("POST", path`/accounts/${user}/restore`, { mailbox, at, dry_run: isDryRun });
-    return report.accounts[0] ?? { messages: 0, mailboxes: 0 };
+    return report.accounts[0] ?? { messages: 0, mailboxes: 0, elsewhere: 0, notes: [] };
+  };
+  /** @type {(restored: any) => string} */
+  const rest = ({ elsewhere, notes }) => {
+    const moved = elsewhere > 0 ? [`Other folders, such as Trash, have ${counted(elsewhere, "message")} of it now.`] : [];
+    return [...moved, ...notes].map((note) => ` ${note}`).join("");
   };
 
   const plan = await restore(true);
-  if (plan.messages + plan.mailboxes === 0) return notify("The account has all that this backup has in that folder.", "bad");
+  if (plan.messages + plan.mailboxes === 0) {
+    return notify(`The account has all that this backup has in that folder.${rest(plan)}`, "bad");
+  }
 
-  const effect = `This adds ${counted(plan.messages, "missing message")}. Nothing is removed or changed.`;
+  const effect = `This adds ${counted(plan.messages, "missing message")}. Nothing is removed or changed.${rest(plan)}`;
   await act("Restore", ["Restore ", named(mailbox), " for ", named(user), "?"], effect, async () => {
-    return `Restored ${counted((await restore(false)).messages, "message")}.`;
+    const restored = await restore(false);
+    return `Restored ${counted(restored.messages, "message")}.${rest(restored)}`;
   });
 }

@@ -16,7 +16,7 @@ use crate::admin::{AdminContext, SiteOperation as _};
 use crate::context::NodeContext;
 use crate::context::report::{HealthSample, LAG_S_MAX, NodeReport, SAMPLE_S, SAMPLES};
 use crate::context::verdict::{
-    self, CERTIFICATE_DAYS_MIN, DAY_S, EDGE_SILENCE_S_MAX, FREE_PERCENT_MIN, HealthLevel, SiteHealth, since,
+    self, CertificateInUse, DAY_S, EDGE_SILENCE_S_MAX, FREE_PERCENT_MIN, HealthLevel, SiteHealth, since,
 };
 use crate::server::startup::Startup;
 use crate::time;
@@ -214,14 +214,16 @@ fn volumes(nodes: &[NodeReport]) -> String {
 }
 
 fn certificates(nodes: &[NodeReport]) -> String {
-    let rows = verdict::certificates(nodes).into_iter().map(|(name, (expiry, host))| {
-        let left = match (expiry - time::unix_s()).div_euclid(DAY_S) {
-            ..0 => format!("expired on {host}"),
-            days @ 0..CERTIFICATE_DAYS_MIN => format!("only {days} days left on {host}"),
-            36_500.. => "does not expire".to_owned(),
-            days => format!("{days} days left"),
-        };
-        (name.to_owned(), left)
-    });
+    let rows = verdict::certificates(nodes).into_iter().map(
+        |(name, CertificateInUse { renewal_deadline, expiry, host })| {
+            let left = match (expiry - time::unix_s()).div_euclid(DAY_S) {
+                ..0 => format!("expired on {host}"),
+                days if renewal_deadline < time::unix_s() => format!("only {days} days left on {host}"),
+                36_500.. => "does not expire".to_owned(),
+                days => format!("{days} days left"),
+            };
+            (name.to_owned(), left)
+        },
+    );
     table(rows, "None is configured.")
 }

@@ -19,23 +19,46 @@ use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
 use crate::roster::{follower, store};
 use crate::server::{
-    databases, follow_roster, options, peer_listener, privileges, search_options, sockets, storage_options,
+    Misconfigured, databases, follow_roster, options, peer_listener, privileges, search_options, sockets,
+    storage_options,
 };
+use crate::settings::node_file::NodeFile;
+use crate::volume::startup_check;
 
 /// The longest path of a UNIX socket on Linux.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 #[derive(Default)]
-pub(super) struct PreflightReport {
-    pub(super) errors: Vec<String>,
-    pub(super) warnings: Vec<String>,
-    pub(super) users: usize,
-    pub(super) locked_out: usize,
-    pub(super) weak_hashes: usize,
+pub(crate) struct PreflightReport {
+    pub(crate) errors: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+    pub(crate) users: usize,
+    pub(crate) locked_out: usize,
+    pub(crate) weak_hashes: usize,
+}
+
+/// Fails if a node that is new to a site could not serve. Its vote would be needed as soon as it answered, so its
+/// exit could stop the others.
+pub(super) fn before_first_vote(config: &Config, keys: &Arc<KeyFiles>) -> Result<(), Misconfigured> {
+    let fs = DiskFs::new();
+    let is_new = config.is_cluster() && startup_check::served_tree_id(&fs, config).is_none();
+    if !is_new || !fs.exists(&::store::paths::superblock(&config.mail.root)).unwrap_or(false) {
+        return Ok(());
+    }
+
+    let errors = examine_settings(config, keys).errors;
+    if errors.is_empty() { Ok(()) } else { Err(Misconfigured::of_all(errors)) }
+}
+
+/// Checks what the site's keys name, as the node's user.
+pub(super) fn examine_settings(config: &Config, keys: &Arc<KeyFiles>) -> PreflightReport {
+    let mut report = PreflightReport { warnings: config.warnings(), ..PreflightReport::default() };
+    report.check_settings(config, keys);
+    report
 }
 
 /// Runs all checks. If the process runs as root, it permanently switches to the user in `node.run_as`.
-pub(super) fn examine(config: &Config) -> PreflightReport {
+pub(crate) fn examine(file: &NodeFile, config: &Config) -> PreflightReport {
     let mut report = PreflightReport { warnings: config.warnings(), ..PreflightReport::default() };
     let fs = DiskFs::new();
     if config.listen.all().next().is_none()
@@ -50,7 +73,7 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     let shortage = FileLimit::current().shortage(config.limits.connections);
     report.warnings.extend(shortage.map(|(what, change)| format!("in this shell, {what}: {change}")));
 
-    let keys = Arc::new(KeyFiles::copy(config));
+    let keys = Arc::new(KeyFiles::from(file.copy_keys(config)));
     // When started as root, the node creates these directories if they are missing and changes their owner if
     // they are empty.
     let mut directories = vec![("node.state_dir", &config.node.state_dir), ("mail.root", &config.mail.root)];
@@ -81,33 +104,36 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     }
 
     report.check_votes(config, &keys);
-
-    report.record_error("", GlobalScripts::read(&config.sieve, Arc::new(DiskFs::new())).map(drop));
-    report.record_error("", run_scripts::options(config).map(drop));
-    report.record_error("", options::quotas(config).map(drop));
-    report.record_error("", crate::server::http::access::load_tokens(config, &keys).map(drop));
-    report.record_error("", search_options::search_engine(config, &keys, Arc::new(DiskFs::new())).map(drop));
-    report.record_error("", search_options::webhooks(config, &keys).map(drop));
-
-    let encoding = storage_options::encoding(config, &keys);
-    if encoding.as_ref().is_ok_and(|encoding| !encoding.can_read_back()) {
-        report.warnings.push(storage_options::UNREADABLE.to_owned());
-    }
-    report.record_error("", encoding.map(drop));
-    report.record_error("", storage_options::bucket(config, &keys).map(drop));
-    report.record_error("", crate::server::backup_options::destination(config, &keys).map(drop));
-
-    for dict in config.dict.iter() {
-        report.record_error("", options::dict(dict, &keys).map(drop));
-    }
-    if let Some(global) = &config.sieve.global {
-        report.check_path("sieve.global", global, EntryKind::Directory, AccessFlags::X_OK);
-    }
-    report.check_users(config, &fs, &keys);
+    report.check_settings(config, &keys);
     report
 }
 
 impl PreflightReport {
+    fn check_settings(&mut self, config: &Config, keys: &Arc<KeyFiles>) {
+        self.record_error("", GlobalScripts::read(&config.sieve, Arc::new(DiskFs::new())).map(drop));
+        self.record_error("", run_scripts::options(config).map(drop));
+        self.record_error("", options::quotas(config).map(drop));
+        self.record_error("", crate::server::http::access::load_tokens(config, keys).map(drop));
+        self.record_error("", search_options::search_engine(config, keys, Arc::new(DiskFs::new())).map(drop));
+        self.record_error("", search_options::webhooks(config, keys).map(drop));
+
+        let encoding = storage_options::encoding(config, keys);
+        if encoding.as_ref().is_ok_and(|encoding| !encoding.can_read_back()) {
+            self.warnings.push(storage_options::UNREADABLE.to_owned());
+        }
+        self.record_error("", encoding.map(drop));
+        self.record_error("", storage_options::bucket(config, keys).map(drop));
+        self.record_error("", crate::server::backup_options::destination(config, keys).map(drop));
+
+        for dict in config.dict.iter() {
+            self.record_error("", options::dict(dict, keys).map(drop));
+        }
+        if let Some(global) = &config.sieve.global {
+            self.check_path("sieve.global", global, EntryKind::Directory, AccessFlags::X_OK);
+        }
+        self.check_users(config, &DiskFs::new(), keys);
+    }
+
     fn record_error(&mut self, prefix: &str, outcome: anyhow::Result<()>) {
         self.errors.extend(outcome.err().map(|error| format!("{prefix}{error:#}")));
     }
@@ -178,7 +204,10 @@ impl PreflightReport {
         self.record_error("", databases::hook_script(config, &scripts).map(drop));
 
         let mut weak = BTreeMap::<&str, usize>::new();
-        let auth::Options { passdbs, masters, userdbs, .. } = config.auth_options([0; 32]);
+        let auth::Options { passdbs, masters, userdbs, .. } = match options::auth(config, keys, [0; 32]) {
+            Ok(options) => options,
+            Err(error) => return self.errors.push(format!("{error:#}")),
+        };
         for (database, _) in passdbs.iter().chain(&masters).chain(&userdbs) {
             if let PassdbOptions::External(source) = database {
                 self.record_error("", options::user_source(source, keys, &scripts).map(drop));

@@ -1,4 +1,8 @@
-//! `roost config check|show|reload|import` validates, prints, reloads or converts the configuration.
+//! `roost config`: its commands, and those that need no node, which validate, print or convert a configuration.
+
+pub(crate) mod apply;
+pub(crate) mod reload;
+mod versions;
 
 use std::path::PathBuf;
 
@@ -11,8 +15,9 @@ use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
 use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::cli::output::Context;
-use crate::cli::preflight::{self, PreflightReport};
-use crate::server::{load_config, privileges, reload};
+use crate::server::preflight::{self, PreflightReport};
+use crate::server::{follow_settings, load_config, privileges};
+use crate::settings::node_file::NodeFile;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
@@ -24,7 +29,18 @@ pub(crate) enum ConfigCommand {
     /// Print the configuration in effect
     Show(ShowArgs),
     /// Reload a node's configuration and report which changes need a restart
+    ///
+    /// When run as root, it hands the node the certificates and keys that only root may read. It also works for an edge
+    /// and an arbiter.
     Reload,
+    /// Print the site's settings as TOML, without a node's own keys
+    ///
+    /// Until the first `roost config apply`, they are those in this node's file. With --json, the scripts are printed too.
+    Export,
+    Apply(apply::ApplyArgs),
+    /// List the versions of the site's settings, and what each has changed
+    History,
+    Rollback(apply::RollbackArgs),
     /// Translate a Dovecot 2.3 or 2.4 configuration, and print it as roost.toml
     ///
     /// Settings that do not carry over are listed on standard error. Exits with 1 if users would notice that.
@@ -75,11 +91,13 @@ pub(crate) struct ShowArgs {
 
 pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let file = args.file.clone().unwrap_or_else(|| globals.config_file());
-    let PreflightReport { errors, warnings, users, locked_out, weak_hashes } = match load_config(&file) {
-        Ok(config) if args.syntax_only => {
+    let read = if args.syntax_only { NodeFile::read(&file) } else { follow_settings::read_file(&file) };
+    let loaded = read.and_then(|file| Ok((file.load()?, file)));
+    let PreflightReport { errors, warnings, users, locked_out, weak_hashes } = match loaded {
+        Ok((config, _)) if args.syntax_only => {
             PreflightReport { warnings: config.warnings(), ..PreflightReport::default() }
         }
-        Ok(config) => preflight::examine(&config),
+        Ok((config, file)) => preflight::examine(&file, &config),
         Err(errors) => PreflightReport { errors, ..PreflightReport::default() },
     };
 
@@ -158,24 +176,22 @@ pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, AdminError> 
     })
 }
 
-pub(crate) async fn reload(context: &Context) -> Result<Exit, AdminError> {
-    context.on_site(reload::ReloadConfig, |reply| reload_text(&reply.details)).await
+impl ConfigCommand {
+    /// Whether this is one node's part of `config apply`, which changes no setting.
+    pub(crate) fn is_share(&self) -> bool {
+        matches!(self, Self::Apply(args) if args.is_share())
+    }
 }
 
-fn reload_text(reloaded: &reload::Reloaded) -> String {
-    let mut text = String::new();
-    for key in &reloaded.applied {
-        text.push_str(&format!("{key}: applied\n"));
+pub(crate) async fn run(context: &Context, command: ConfigCommand) -> Result<Exit, AdminError> {
+    match command {
+        ConfigCommand::Reload => reload::run(context).await,
+        ConfigCommand::Export => versions::export(context).await,
+        ConfigCommand::History => versions::history(context).await,
+        ConfigCommand::Apply(args) => apply::run(context, args).await,
+        ConfigCommand::Rollback(args) => apply::run_rollback(context, &args).await,
+        ConfigCommand::Check(_) | ConfigCommand::Show(_) | ConfigCommand::Import(_) => {
+            Err(AdminError::usage("this command does not run inside a node"))
+        }
     }
-    for key in &reloaded.needs_restart {
-        text.push_str(&format!("{key}: changed; takes effect when the node is restarted\n"));
-    }
-    for file in &reloaded.stale_files {
-        text.push_str(&format!("{file}\n"));
-    }
-
-    if text.is_empty() {
-        text.push_str("nothing has changed; users and certificates are read again by themselves\n");
-    }
-    text
 }

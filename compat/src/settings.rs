@@ -1,0 +1,53 @@
+//! A site that the last release has made is upgraded one node at a time, and then keeps one copy of its settings.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+
+use crate::account_changes::Builds;
+use crate::deployment::{ADA, Node, eventually};
+use crate::joining::{self, Role};
+
+pub fn after_upgrade(builds: &Builds) -> Result<()> {
+    let mut deployment = joining::machines(builds.previous, &[3], None)?;
+    let file = deployment.path("site.toml");
+    let nodes = &mut deployment.nodes;
+    joining::init(&mut nodes[0])?;
+    for index in 1..nodes.len() {
+        joining::join(&nodes[0], &nodes[index], Role::Node)?;
+        nodes[index].start()?;
+        nodes[index].wait_until_ready()?;
+        joining::wait_for_voters(&nodes[0], index + 1)?;
+    }
+
+    let apply = format!("config apply {} --yes", file.display());
+    for index in 0..nodes.len() {
+        nodes[index].binary = builds.current.to_owned();
+        nodes[index].restart()?;
+        nodes[index].deliver(ADA, &index.to_string())?;
+        // The two releases must agree on the digests of equal settings.
+        nodes.iter().try_for_each(wait_until_well)?;
+
+        let exported = nodes[0].run_plain("config export", "")?.stdout;
+        fs::write(&file, [&exported[..], b"[quota]\nmessages = 50\n"].concat())?;
+        let applied = nodes[0].run(&apply, "")?;
+        let expected = if index + 1 == nodes.len() { 0 } else { 78 };
+        ensure!(applied.status.code() == Some(expected), "{}", applied.combined_output());
+    }
+
+    nodes[1].restart()?;
+    for node in nodes.iter() {
+        wait_until_well(node)?;
+        node.json(&format!("cluster move {ADA} {}", node.id))?;
+        ensure!(
+            node.json(&format!("quota get {ADA}"))?["messages"]["limit"] == 50,
+            "node {} lacks the quota",
+            node.id
+        );
+    }
+    nodes[2].wait_for_inbox(ADA, &["0", "1", "2"])
+}
+
+fn wait_until_well(node: &Node) -> Result<()> {
+    eventually("the site is well", || node.json("check").map(drop))
+}

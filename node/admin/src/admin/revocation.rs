@@ -1,0 +1,57 @@
+//! Ends the sessions of a revoked app password on all nodes of the site.
+//!
+//! Only the node that has checked a login knows its password, so the owner of the account tells the others. Each site
+//! does that for itself when the revocation reaches it.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use auth::app_password::AppPasswordId;
+use futures::future::join_all;
+use serde::Serialize;
+use serde::de::IgnoredAny;
+use tokio::sync::watch;
+
+use super::routing::{AskError, NodeReply};
+use super::sessions::KickUser;
+use super::{AdminContext, AdminError, SiteOperation};
+use crate::context::NodeContext;
+
+#[derive(Serialize)]
+pub struct EndAppSessions {
+    pub user: String,
+    pub app_password: AppPasswordId,
+}
+
+#[async_trait]
+impl SiteOperation for EndAppSessions {
+    type Reply = ();
+    const COMMAND: &str = "kick";
+    const OPERANDS: &[&str] = &["user"];
+
+    async fn run(&self, context: &AdminContext) -> Result<(), AdminError> {
+        context.running.services.sessions.revoke(self.app_password);
+
+        // A node that does not answer has lost its sessions' connections to the owner too.
+        for NodeReply { node, result } in context.ask_other_nodes::<IgnoredAny>(self).await {
+            // Release 0.3.0 does not know which session has used which password.
+            if let Err(AskError::Declined(_)) = result {
+                let _ = context.ask_node::<IgnoredAny>(node, &KickUser { user: self.user.clone() }).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+pub async fn follow(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
+    let context = AdminContext::in_process(node);
+    loop {
+        let revoked = tokio::select! {
+            revoked = context.running.services.revocations.next() => revoked,
+            _ = ended.wait_for(|ended| *ended) => return,
+        };
+        let operations: Vec<_> =
+            revoked.into_iter().map(|(app_password, user)| EndAppSessions { user, app_password }).collect();
+        join_all(operations.iter().map(|operation| operation.run(&context))).await;
+    }
+}

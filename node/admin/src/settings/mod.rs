@@ -1,0 +1,62 @@
+//! One copy of a site's settings, which `roost config apply` changes. `docs/internals/settings.md` explains it.
+//!
+//! The versions are kept beside the roster. Each node takes the newest into its state directory ([`taken`]), and its
+//! configuration is that with its own keys ([`node_file`]).
+//!
+//! Invariants:
+//! - The settings hold no secret and none of a node's own keys.
+//! - A key that the operator writes into a node's file afterwards is obeyed, and reported.
+
+pub mod difference;
+pub mod history;
+pub mod keys;
+pub mod node_file;
+pub mod running;
+pub mod saved;
+pub mod scripts;
+pub mod secrets;
+pub mod taken;
+
+use serde::{Deserialize, Serialize};
+use toml::Table;
+
+use scripts::Scripts;
+
+/// The limit on [`SiteSettings`] as JSON.
+pub const BYTES_MAX: usize = 3 << 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SiteSettings {
+    /// Without a node's own keys. Paths are as the operator wrote them.
+    pub toml: String,
+    pub scripts: Scripts,
+}
+
+impl SiteSettings {
+    pub fn table(&self) -> Result<Table, String> {
+        // The parser's message would quote the line.
+        self.toml.parse().map_err(|_| "the site's settings are not valid TOML".to_owned())
+    }
+
+    /// Fails with what may not be in a site's settings.
+    pub fn validate(&self) -> Result<(), Vec<String>> {
+        let mut table = self.table().map_err(|error| vec![error])?;
+        let mut errors = Vec::new();
+        for key in keys::leaves(&table).into_keys().filter(|key| keys::is_own(key)) {
+            errors.push(format!("{key}: each node has its own; write it in the node's file"));
+        }
+        for key in secrets::withhold(&mut table) {
+            errors.push(format!(
+                "{key}: the site's settings hold no secrets; put it into a file on each node, and write \"file:PATH\""
+            ));
+        }
+
+        if serde_json::to_vec(self).map_or(true, |json| json.len() > BYTES_MAX) {
+            errors.push("the settings and their scripts have more than 2 MiB".to_owned());
+        }
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
+    }
+}
+
+#[cfg(test)]
+mod tests;

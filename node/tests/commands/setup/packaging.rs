@@ -48,7 +48,7 @@ fn the_shell_scripts_pass_shellcheck() {
     if has_tool("/usr/bin/shellcheck") {
         output(
             Command::new("shellcheck")
-                .args(["postinst", "prerm", "test-install", "test-cluster"])
+                .args(["postinst", "prerm", "test-install", "test-cluster", "test-systemd"])
                 .current_dir(PACKAGING),
         );
     }
@@ -73,6 +73,27 @@ fn the_installed_package_serves_mail_and_forms_the_cluster_of_the_manual() {
         Command::new("sh").arg(format!("{PACKAGING}/test-cluster")).arg(directory.path().join("dist")),
     );
     assert!(printed.contains("\n15 commands, and "), "{printed}");
+}
+
+#[test]
+#[ignore = "soak: it makes a Debian tree, and boots it"]
+fn the_units_run_under_a_real_systemd_with_landlock() {
+    let (xtask, directory) = (Path::new(ROOST).with_file_name("xtask"), tempfile::tempdir().unwrap());
+    let tools = [xtask.to_str().unwrap(), "/usr/bin/systemd-nspawn", "/usr/sbin/debootstrap"];
+    if !has_root() || !tools.into_iter().all(has_tool) {
+        return;
+    }
+    output(
+        Command::new(xtask).arg("package").env("ROOST_BIN", ROOST).env("CARGO_TARGET_DIR", directory.path()),
+    );
+
+    let tree = Path::new(ROOST).ancestors().nth(2).unwrap().join("debian-tree");
+    output(
+        Command::new("sh")
+            .arg(format!("{PACKAGING}/test-systemd"))
+            .arg(directory.path().join("dist"))
+            .arg(tree),
+    );
 }
 
 #[test]

@@ -10,6 +10,8 @@
 //! - `space`: removed mail leaves the volumes and the bucket.
 //! - `uids`: after a [`disaster`], mail has its old UIDs, and none that a client has seen is used again.
 //!
+//! With `--machines`, the operator changes the members, their addresses and the settings instead ([`machines`]).
+//!
 //! The seed determines the configuration and the operator's choices, but not what the clients do in between.
 
 mod actions;
@@ -18,6 +20,7 @@ mod clients;
 mod disaster;
 mod jmap;
 mod journal;
+mod machines;
 mod model;
 mod names;
 mod run;
@@ -55,6 +58,9 @@ pub struct Options {
     /// Keep the backups in MinIO. At the end, destroy both sites and restore them from there
     #[arg(long)]
     pub disaster: bool,
+    /// Join, replace and renumber members and apply settings, and kill a member whenever all is well
+    #[arg(long, conflicts_with_all = ["actions", "disaster"])]
+    pub machines: bool,
     /// Keep a run's directory even if the run passes
     #[arg(long)]
     pub keep: bool,
@@ -97,11 +103,18 @@ fn run_seed(seed: u64, options: &Options) -> Result<String> {
     if options.disaster {
         replay += " --disaster";
     }
+    if options.machines {
+        replay += " --machines";
+    }
     let history = std::fs::read_to_string(steps)?;
     bail!("{history}\n{error:#}\nrun it again: {replay}\nlogs and volumes are in {}", dir.path().display())
 }
 
 fn operate(seed: u64, options: &Options, dir: &Path, journal: Journal) -> Result<String> {
+    if options.machines {
+        return machines::operate(seed, options.steps, dir, journal);
+    }
+
     let backup_server = if options.disaster {
         Some(DatabaseProcess::minio(false).context("--disaster needs MinIO")?)
     } else {

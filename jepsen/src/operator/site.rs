@@ -29,7 +29,7 @@ use crate::site::node::faketime;
 
 /// How long a command, a client or a verdict may keep the operator waiting.
 pub(super) const PATIENCE: Duration = Duration::from_secs(90);
-const EXIT_TRY_AGAIN: i32 = 75;
+pub(super) const EXIT_TRY_AGAIN: i32 = 75;
 
 /// An index into [`SITE_NAMES`], and the site's `replication.slot`.
 pub(super) type SiteId = usize;

@@ -7,7 +7,15 @@ use jepsen::server::Kind;
 fn options(seed: u64, steps: u64) -> Options {
     let actions = std::env::var("ROOST_OPERATOR_ACTIONS").unwrap_or_default();
     let actions = actions.split_terminator(',').map(str::to_owned).collect();
-    Options { seed: Some(testkit::seed(seed)), steps, runs: 1, actions, disaster: false, keep: false }
+    Options {
+        seed: Some(testkit::seed(seed)),
+        steps,
+        runs: 1,
+        actions,
+        disaster: false,
+        machines: false,
+        keep: false,
+    }
 }
 
 fn run(options: &Options) -> anyhow::Result<()> {
@@ -29,4 +37,9 @@ fn two_destroyed_sites_return_with_their_uids_from_a_backup_in_s3() -> anyhow::R
         return Ok(());
     }
     run(&Options { disaster: true, ..options(1, testkit::size("ROOST_OPERATOR_STEPS", 6, 20)) })
+}
+
+#[test]
+fn a_site_that_is_well_outlives_any_member_whatever_the_operator_has_changed() -> anyhow::Result<()> {
+    run(&Options { machines: true, ..options(3, testkit::size("ROOST_OPERATOR_STEPS", 3, 12)) })
 }

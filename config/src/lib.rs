@@ -10,6 +10,7 @@
 //! options of `auth`, and `node` builds the others.
 
 mod check;
+mod day;
 mod duration;
 mod file;
 mod listener;
@@ -27,6 +28,7 @@ mod value;
 mod warnings;
 
 pub use check::{is_host_and_port, is_label};
+pub use day::Day;
 pub use duration::MailPeriod;
 pub use file::{ConfigError, load, parse};
 pub use listener::Listener;
@@ -41,14 +43,15 @@ pub use section::Tables;
 pub use sections::{
     Acl, Alternative, Api, ApiToken, Auth, Backup, BackupDestination, BackupKeep, Cluster, ClusterTls,
     Config, Dict, DictMap, Encryption, Events, ImapSieve, Jmap, Limits, Listen, Lmtp, Log, Lua, Mail,
-    Mailbox, Member, Metrics, Node, Objects, PassdbEntry, PublicNamespace, Quirks, Quota, QuotaWarning,
-    Replication, ReplicationSite, ReplicationUsers, Retention, ScoreHeader, Search, Sieve, Sni, Tls,
+    Mailbox, Member, Metrics, Node, Objects, PassdbEntry, PublicNamespace, Push, Quirks, Quota, QuotaWarning,
+    Relay, Replication, ReplicationSite, ReplicationUsers, Retention, ScoreHeader, Search, Sieve, Sni, Tls,
     VirtualMailbox, Webhook,
 };
 pub use user_path::UserPath;
 pub use value::{
     Adoption, ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability,
     Endpoint, EventKind, FileOwner, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism,
-    MissingHome, NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource, ReplicationMode, ScoreType,
-    SearchEngine, Separator, Service, ShownSecret, SiteRole, Size, TlsVersion, VirtualPurpose,
+    MissingHome, NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource, RelayTls, ReplicationMode,
+    ScoreType, SearchEngine, Senders, Separator, Service, ShownSecret, SiteRole, Size, TlsVersion,
+    VirtualPurpose,
 };

@@ -55,6 +55,7 @@ impl Config {
         all.extend(self.api.tokens.iter().flat_map(|token| &token.token).map(|value| ("api.tokens", value)));
 
         let single = [
+            ("relay.password", self.relay.password.as_ref()),
             ("search.url", self.search.url.as_ref().map(|url| &url.0)),
             ("metrics.token", self.metrics.token.as_ref().map(|token| &token.0)),
             ("mail.objects.access_key", self.mail.objects.access_key.as_ref()),
@@ -96,7 +97,10 @@ impl Config {
         for path in &self.mail.encryption.private_keys {
             add(FileKind::Secret, "mail.encryption.private_keys", Some(path));
         }
+        add(FileKind::Secret, "jmap.push.key", self.jmap.push.key.as_ref());
 
+        add(FileKind::Authority, "relay.ca", self.relay.ca.as_ref());
+        add(FileKind::Authority, "jmap.push.ca", self.jmap.push.ca.as_ref());
         add(FileKind::Authority, "search.ca", self.search.ca.as_ref());
         add(FileKind::Authority, "mail.objects.ca", self.mail.objects.ca.as_ref());
         add(FileKind::Authority, "backup.ca", self.backup.ca.as_ref());

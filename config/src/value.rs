@@ -459,6 +459,14 @@ choices! {
     Service { Imap = "imap", Pop3 = "pop3", Sieve = "sieve", Jmap = "jmap", Lmtp = "lmtp", Lda = "lda" }
 }
 choices! {
+    /// How the connection to a relay is encrypted.
+    RelayTls { None = "none", Starttls = "starttls", Implicit = "implicit" }
+}
+choices! {
+    /// Who decides which sender addresses a JMAP client may use.
+    Senders { Own = "own", Relay = "relay" }
+}
+choices! {
     /// What a node does.
     NodeRole { Full = "full", Edge = "edge", Arbiter = "arbiter" }
 }

@@ -12,4 +12,4 @@ pub mod server;
 use roost_accounts::seeded_bugs;
 pub use roost_accounts::{accounts, budgets, cluster, integrations, pool, sandbox, telemetry, time, volume};
 pub use roost_admin::{admin, context, roster, settings};
-pub use roost_serving::{deliverer, delivery, frontend, rebalance, services};
+pub use roost_serving::{deliverer, delivery, frontend, rebalance, relay, services};

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::runner::{self, Job, Report, Selection};
 use crate::steps::Steps;
-use crate::{cargo, dovecot, licences, packages, readme, release, seeds, soak, tidy, unpacked};
+use crate::{cargo, licences, packages, readme, release, seeds, soak, tidy, trixie, unpacked};
 
 /// `--all-targets` would analyse each target that has no tests a second time, as a benchmark.
 const CLIPPY: &str = "clippy --workspace --lib --bins --tests --examples -- -D warnings";
@@ -74,7 +74,7 @@ pub(crate) fn with_packages(root: &Path, build: impl FnOnce() -> Result<Vec<Job>
             packages::install_if_possible(root)?;
             crate::registries::install_for_gate(root);
             unpacked::unpack_if_possible(root, &unpacked::EXIM)?;
-            dovecot::unpack_if_possible(root)
+            trixie::unpack_if_possible(root, &trixie::DOVECOT)
         });
 
         let tests = build();

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::dovecot::output;
+use crate::trixie::output;
 use crate::{bench, cargo, licences};
 
 /// Source, destination and mode.

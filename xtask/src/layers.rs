@@ -12,8 +12,8 @@ const LAYERS: [(&str, &str); 5] = [
     ("mail/account/src/", "lib inspect access owner virtual_mailbox handle reader api snapshot"),
 ];
 /// Each of the node's crates reaches the modules of those below through its own root.
-const NODE: &str = "main lib cli process edge arbiter server replication_host admin context roster frontend deliverer \
-    rebalance services delivery accounts cluster volume sandbox integrations budgets pool telemetry time seeded_bugs";
+const NODE: &str = "main lib cli process edge arbiter server replication_host admin context roster settings \
+    signed_versions frontend deliverer rebalance services delivery relay accounts cluster volume sandbox integrations budgets pool telemetry time seeded_bugs";
 
 pub(crate) fn check(file: &str, text: &str) -> Vec<String> {
     let layered = LAYERS.iter().find_map(|(root, layers)| Some((file.strip_prefix(root)?, layers)));

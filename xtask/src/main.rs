@@ -7,7 +7,6 @@ mod changed;
 mod ci;
 mod cpu;
 mod dist;
-mod dovecot;
 mod features;
 mod layers;
 mod licences;
@@ -22,6 +21,7 @@ mod soak;
 mod steps;
 mod test;
 mod tidy;
+mod trixie;
 mod unpacked;
 mod workspace;
 
@@ -69,7 +69,7 @@ fn main() -> ExitCode {
         ["readme"] => readme::run(&root),
         ["packages"] => packages::install(&root)
             .and_then(|()| unpacked::unpack_if_possible(&root, &unpacked::EXIM))
-            .and_then(|()| dovecot::unpack_if_possible(&root)),
+            .and_then(|()| trixie::unpack_if_possible(&root, &trixie::DOVECOT)),
         _ => {
             eprint!("{USAGE}");
             return ExitCode::from(64);

@@ -48,6 +48,7 @@ pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
     let mut tests = ci::with_packages(root, || runner::build_tests(root, &Selection::All))?;
     tests.retain(includes);
     crate::registries::install_if_possible(root);
+    crate::trixie::unpack_if_possible(root, &crate::trixie::JMAP_APPLICATIONS)?;
     release::provide_previous(root, &mut tests)?;
     // A short soak then spends its time on the tests that the gate never runs.
     tests.sort_by_key(|test| (!release::needs_previous(test), !test.is_soak_only));

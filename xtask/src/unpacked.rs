@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 use crate::cargo::target_directory;
-use crate::dovecot::extract;
 use crate::packages::{apt_get, is_root_on_debian};
+use crate::trixie::extract;
 
 pub(crate) struct Server {
     name: &'static str,

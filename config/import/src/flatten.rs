@@ -21,7 +21,7 @@ const OF_ONE_PROTOCOL: [&str; 12] = [
     "last_login",
     "quota_full_tempfail",
     "recipient_delimiter",
-    "submission_host",
+    "submission_",
     "mail_max_userip_connections",
 ];
 

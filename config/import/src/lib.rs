@@ -28,6 +28,7 @@ mod scripts;
 mod search;
 mod sharing;
 mod storage;
+mod submission;
 #[cfg(test)]
 mod tests;
 mod trial;
@@ -132,6 +133,7 @@ pub fn import(file: &Path, options: &ImportOptions) -> Result<Imported, ConfErro
 
     importer.flatten();
     importer.tls();
+    importer.relay();
     importer.listeners();
     importer.logins();
     importer.databases();

@@ -11,13 +11,15 @@ use crate::output::{Put as _, table};
 use crate::{Impact, Importer};
 
 /// Dovecot's service, its protocol, and Roost's key.
-const SERVICES: [(&str, &str, &str); 4] = [
+const SERVICES: [(&str, &str, &str); 5] = [
+    ("submission-login", "submission", "submission"),
     ("imap-login", "imap", "imap"),
     ("pop3-login", "pop3", "pop3"),
     ("managesieve-login", "sieve", "managesieve"),
     ("lmtp", "lmtp", "lmtp"),
 ];
-const DEFAULT_PORTS: [(&str, &str, &str); 5] = [
+const DEFAULT_PORTS: [(&str, &str, &str); 6] = [
+    ("submission-login", "submission", "587"),
     ("imap-login", "imap", "143"),
     ("imap-login", "imaps", "993"),
     ("pop3-login", "pop3", "110"),
@@ -27,7 +29,7 @@ const DEFAULT_PORTS: [(&str, &str, &str); 5] = [
 const PRIVATE_NETWORKS: [&str; 4] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
 /// Services that connect Dovecot's own processes.
 const INTERNAL: &str = "aggregator anvil auth-worker config dict dict-async dict-expire director dns-client dns_client \
-    imap-hibernate indexer indexer-worker ipc log old-stats replicator ssl-params submission submission-login";
+    imap-hibernate indexer indexer-worker ipc log old-stats replicator ssl-params submission";
 
 impl Importer {
     pub(crate) fn tls(&mut self) {
@@ -103,10 +105,7 @@ impl Importer {
             .iter()
             .filter(|on| *on != "none" && SERVICES.iter().all(|(_, known, _)| known != on))
         {
-            self.unsupported(
-                &format!("protocols: {protocol}"),
-                "nothing listens on its ports; for submission, use the MTA with listen.sasl",
-            );
+            self.unsupported(&format!("protocols: {protocol}"), "nothing listens on its ports");
         }
 
         for mut service in self.conf.take_blocks("service") {
@@ -138,8 +137,9 @@ impl Importer {
         let Ok(port) = listener.get("port").unwrap_or("0").parse::<u16>() else { return };
         listener.remove("port");
         let own = [listener.take_list("address"), listener.take_list("listen")].concat();
-        let is_tls =
-            listener.take_flag("ssl").unwrap_or(["imaps", "pop3s"].contains(&listener.name.as_str()));
+        let is_tls = listener
+            .take_flag("ssl")
+            .unwrap_or(["imaps", "pop3s", "submissions"].contains(&listener.name.as_str()));
         let has_header = listener.take_flag("haproxy") == Some(true);
 
         let label = format!("inet_listener on port {port}");
@@ -154,7 +154,7 @@ impl Importer {
                 "it is left out, because without haproxy_trusted_networks it refused all clients",
             );
         }
-        if is_tls && !["imap", "pop3"].contains(&key) {
+        if is_tls && !["imap", "pop3", "submission"].contains(&key) {
             return self
                 .unsupported(&label, format!("{key} has no implicit TLS, so nothing listens on this port"));
         }

@@ -38,6 +38,24 @@ fn tuning_and_unloaded_plugins_are_not_reported() {
 }
 
 #[test]
+fn the_submission_service_keeps_its_ports_and_its_relay() {
+    let (config, unsupported) = with(
+        "protocols = $protocols submission;listen = 127.0.0.1;submission_relay_host = mta.example.org;\
+         submission_relay_port = 587;submission_relay_ssl = starttls;submission_relay_trusted = yes;\
+         submission_relay_user = node;submission_relay_password = secret;submission_max_mail_size = 10M",
+    );
+    assert_eq!(unsupported, "");
+    assert_eq!(config.listen.submission[0].address.to_string(), "127.0.0.1:587");
+
+    let relay = config.relay;
+    assert_eq!(
+        (&*relay.to[0], relay.tls, relay.xclient),
+        ("mta.example.org:587", config::RelayTls::Starttls, true)
+    );
+    assert_eq!(relay.user.as_deref(), Some("node"));
+}
+
+#[test]
 fn settings_for_a_shared_tree_point_to_the_cluster_guide() {
     for (setting, is_shared) in [
         ("mail_nfs_index = yes", true),

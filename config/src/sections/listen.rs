@@ -27,6 +27,10 @@ section! {
         jmap: Vec<Listener> = Vec::new(),
         /// JMAP over HTTPS.
         jmaps: Vec<Listener> = Vec::new(),
+        /// Mail submission, with STARTTLS, which passes each message to relay.to. Clients expect port 587.
+        submission: Vec<Listener> = Vec::new(),
+        /// Mail submission with implicit TLS. Clients expect port 465.
+        submissions: Vec<Listener> = Vec::new(),
         /// Dovecot's auth-client protocol, which Postfix and Exim use to check passwords. An address other than
         /// loopback requires auth.sasl_networks.
         sasl: Vec<Listener> = Vec::new(),
@@ -52,36 +56,28 @@ impl Listen {
             managesieve,
             jmap,
             jmaps,
+            submission,
+            submissions,
             sasl,
             quota_policy,
             admin_http: _,
             peer: _,
         } = self;
-        let names = [
-            "imap",
-            "imaps",
-            "pop3",
-            "pop3s",
-            "lmtp",
-            "managesieve",
-            "jmap",
-            "jmaps",
-            "sasl",
-            "quota_policy",
+        let lists = [
+            ("imap", imap),
+            ("imaps", imaps),
+            ("pop3", pop3),
+            ("pop3s", pop3s),
+            ("lmtp", lmtp),
+            ("managesieve", managesieve),
+            ("jmap", jmap),
+            ("jmaps", jmaps),
+            ("submission", submission),
+            ("submissions", submissions),
+            ("sasl", sasl),
+            ("quota_policy", quota_policy),
         ];
-        let lists = names.into_iter().zip([
-            imap,
-            imaps,
-            pop3,
-            pop3s,
-            lmtp,
-            managesieve,
-            jmap,
-            jmaps,
-            sasl,
-            quota_policy,
-        ]);
-        lists.flat_map(|(name, list)| list.iter().map(move |listener| (name, listener)))
+        lists.into_iter().flat_map(|(name, list)| list.iter().map(move |listener| (name, listener)))
     }
 }
 

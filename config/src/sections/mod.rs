@@ -20,6 +20,7 @@ mod metrics;
 mod node;
 mod quirks;
 mod quota;
+mod relay;
 mod replication;
 mod retention;
 mod search;
@@ -36,7 +37,7 @@ pub use backup::{Backup, BackupDestination, BackupKeep};
 pub use cluster::{Cluster, ClusterTls, Member};
 pub use dict::{Dict, DictMap};
 pub use events::{Events, Webhook};
-pub use jmap::Jmap;
+pub use jmap::{Jmap, Push};
 pub use limits::Limits;
 pub use listen::Listen;
 pub use lmtp::Lmtp;
@@ -47,6 +48,7 @@ pub use metrics::Metrics;
 pub use node::Node;
 pub use quirks::Quirks;
 pub use quota::{Quota, QuotaWarning};
+pub use relay::Relay;
 pub use replication::{Replication, ReplicationSite, ReplicationUsers};
 pub use retention::Retention;
 pub use search::Search;
@@ -81,6 +83,8 @@ section! {
         lmtp: Lmtp = Lmtp::default(),
         /// Sieve filtering: outgoing mail, global scripts and header editing.
         sieve: Sieve = Sieve::default(),
+        /// The MTAs that take the mail of listen.submission, JMAP and Sieve.
+        relay: Relay = Relay::default(),
         /// JMAP, which listen.jmap and listen.jmaps turn on.
         jmap: Jmap = Jmap::default(),
         /// The full-text index. It makes searches faster and never changes their results.
@@ -120,7 +124,8 @@ pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
     replication::check(config, reader);
     quota::check(&config.quota, reader);
     sieve::check(&config.sieve, reader);
-    jmap::check(&config.jmap, reader);
+    relay::check(config, reader);
+    jmap::check(config, reader);
     search::check(&config.search, reader);
     events::check(&config.events, reader);
     retention::check(&config.retention, reader);

@@ -13,7 +13,7 @@ use crate::value::NodeRole;
 const WEIGHT_MAX: u16 = 1000;
 
 /// An edge would ignore these keys, and many of them restrict access.
-const NOT_ON_EDGES: &str = "mail dict replication quota lmtp sieve jmap search events retention acl lua api.tokens \
+const NOT_ON_EDGES: &str = "mail dict replication quota lmtp sieve relay jmap search events retention acl lua api.tokens \
     backup log.audit log.activity cluster.tls.ca_key listen.lmtp listen.sasl listen.quota_policy listen.peer auth.passdb auth.userdb auth.master_separator \
     auth.failure_delay auth.failure_delay_max auth.failure_forgive limits.connections_per_user limits.message_size \
     limits.user_searches limits.user_memory limits.user_read_rate limits.mailboxes limits.imap_idle_timeout \
@@ -21,10 +21,10 @@ const NOT_ON_EDGES: &str = "mail dict replication quota lmtp sieve jmap search e
     quirks.imap_separator quirks.imap_below_inbox quirks.pop3_lock quirks.imap_workarounds quirks.pop3_workarounds";
 
 /// An arbiter serves no mail and no users.
-const NOT_ON_ARBITERS: &str = "mail auth dict quota lmtp sieve jmap search events retention acl lua api.tokens backup limits \
+const NOT_ON_ARBITERS: &str = "mail auth dict quota lmtp sieve relay jmap search events retention acl lua api.tokens backup limits \
     quirks log.audit log.activity cluster.tls.ca_key replication.site replication.accounts replication.standby \
     listen.imap listen.imaps listen.pop3 listen.pop3s listen.lmtp listen.managesieve listen.jmap listen.jmaps \
-    listen.sasl listen.quota_policy";
+    listen.submission listen.submissions listen.sasl listen.quota_policy";
 
 section! {
     /// `[node]`

@@ -12,9 +12,8 @@ use crate::value::{ImapCause, ScoreType, Size};
 section! {
     /// `[sieve]`
     Sieve requires [] {
-        /// The "host:port" of the MTA that accepts mail from redirect, vacation and notify. It must accept
-        /// SMTP without TLS or authentication, as a local MTA does. If unset, redirected messages stay in
-        /// INBOX and no mail is sent.
+        /// The "host:port" of an MTA without TLS or a login, which takes the mail of redirect, vacation and notify
+        /// instead of relay.to. Without either, redirected messages stay in INBOX and no mail is sent.
         submission: Option<String> = None,
         /// Scripts that run before the user's own script, which runs only if they keep the message. Each is a
         /// file, a directory or "dict:NAME". A path with ~, %u, %n or %d, or after "optional:", may be missing.

@@ -27,7 +27,7 @@ pub use owner::open::OpenError;
 pub use owner::{Limits, Now, Owner, Rest, Setup};
 pub use reader::cache::fields::Fields;
 pub use reader::cache::record::CachedFields;
-pub use reader::thread_id::ThreadId;
+pub use reader::thread_id::{ThreadId, ThreadRule};
 pub use reader::{ReadError, Reader};
 pub use snapshot::chunks::VANISHED_MAX;
 pub use snapshot::{MailboxView, MessageFlags, MessageView, Snapshot};

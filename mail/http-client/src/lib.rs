@@ -1,8 +1,9 @@
-//! The blocking HTTP client for user databases, the search cluster and webhooks.
+//! The blocking HTTP client for user databases, the search cluster, webhooks and push services.
 //!
 //! Requests carry passwords, tokens and mail data. So the client follows no redirect, uses no proxy from the
 //! environment, and keeps the credentials of a URL out of errors.
 
+mod public;
 mod tls;
 
 use std::time::Duration;
@@ -15,6 +16,7 @@ use ureq::http::Uri;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, TcpConnector};
 
+pub use public::{PublicClient, is_public};
 pub use tls::{TlsConfig, tls_config};
 
 const REPLY_BYTES_MAX: u64 = 1 << 20;

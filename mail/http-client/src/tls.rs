@@ -18,7 +18,13 @@ pub struct TlsConfig(Arc<ClientConfig>);
 pub fn tls_config(pem: Option<&[u8]>) -> TlsConfig {
     let authorities =
         pem.map_or_else(Authorities::system, |pem| Authorities::from_pem(pem).unwrap_or_default());
-    TlsConfig(Arc::new(authorities.client(Check::IssuerAndName).with_no_client_auth()))
+    TlsConfig::trusting(authorities)
+}
+
+impl TlsConfig {
+    pub fn trusting(authorities: Authorities) -> Self {
+        Self(Arc::new(authorities.client(Check::IssuerAndName).with_no_client_auth()))
+    }
 }
 
 impl<Tcp: Transport> Connector<Tcp> for TlsConfig {

@@ -75,6 +75,9 @@ pub struct Call {
     pub arguments: Object,
     /// The ids of the objects that the request has created, by creation id.
     pub created: BTreeMap<String, String>,
+    /// For a call on push subscriptions, if push is on.
+    #[serde(default)]
+    pub credential: Option<crate::push::PushCredential>,
 }
 
 /// One Email of an `Email/copy`, without its message.
@@ -101,8 +104,9 @@ impl Call {
         method_writes(&self.name)
     }
 
-    pub fn is_of_mailboxes(&self) -> bool {
-        self.name.starts_with("Mailbox/")
+    /// The type whose method this is.
+    pub fn kind(&self) -> &str {
+        self.name.split('/').next().unwrap_or_default()
     }
 }
 
@@ -198,7 +202,11 @@ impl Account {
         let who = AclPrincipal { user: user.clone(), groups: groups.clone() };
         let is_here = |name: &&MailboxName| **name == root || name.is_below(&root);
         let subscribed = self.guest_subscriptions.lock().iter().filter(is_here).cloned().collect();
-        Ok(Some(Guest::new(sharing, who, Purpose::Client, &self.owner, root, subscribed)))
+        Ok(Some(Guest::new(sharing, who, Purpose::Browsing, &self.owner, root, subscribed)))
+    }
+
+    pub(crate) fn is_visited(&self) -> bool {
+        self.visitor.is_some()
     }
 
     /// The user on whose behalf the operation runs.
@@ -226,11 +234,11 @@ impl Account {
 
     pub fn call(&self, call: Call) -> BoxFuture<'_, Result<CallOutcome>> {
         Box::pin(async move {
-            let is_exclusive = call.writes() && call.name != "EmailSubmission/set";
+            let is_exclusive = call.writes() && call.name != crate::request::SUBMIT;
             let _writing = if is_exclusive { Some(self.cache.writing.lock().await) } else { None };
-            *self.created.lock() = call.created;
+            self.created.lock().clone_from(&call.created);
 
-            match self.dispatch(&call.name, call.arguments).await {
+            match self.dispatch(call).await {
                 Err(error) if self.has_changed() => Err(error.partly_done()),
                 outcome => outcome,
             }
@@ -250,13 +258,14 @@ impl Account {
         })
     }
 
-    async fn dispatch(&self, name: &str, arguments: Object) -> Result<CallOutcome> {
-        let is_personal =
-            ["Identity/", "EmailSubmission/", "VacationResponse/"].iter().any(|kind| name.starts_with(kind));
-        if is_personal && self.visitor.is_some() {
+    async fn dispatch(&self, call: Call) -> Result<CallOutcome> {
+        let is_of_mail = ["Mailbox", "Thread", "Email", "SearchSnippet"].contains(&call.kind());
+        if !is_of_mail && self.is_visited() {
             return Err(ErrorKind::AccountNotSupportedByMethod.because("a shared account has only mail"));
         }
 
+        let Call { name, arguments, credential, .. } = call;
+        let name = name.as_str();
         let response = match name {
             "Mailbox/get" => self.get_mailboxes(parse(arguments)?).await,
             "Mailbox/changes" => self.mailbox_changes(parse(arguments)?).await,
@@ -279,6 +288,11 @@ impl Account {
             "EmailSubmission/set" => return self.set_submissions(parse(arguments)?).await,
             "VacationResponse/get" => self.get_vacation(&parse(arguments)?),
             "VacationResponse/set" => self.set_vacation(parse(arguments)?).await,
+            _ if name.starts_with("Quota/") => self.read_quotas(name, arguments),
+            _ if name.starts_with("SieveScript/") => self.call_on_scripts(name, arguments).await,
+            _ if name.starts_with("PushSubscription/") => {
+                self.call_on_push(name, arguments, credential).await
+            }
             _ => self.read_submissions(name, arguments),
         };
 

@@ -1,7 +1,7 @@
 //! Blobs: messages, their parts, and uploads (RFC 8620 §6).
 //!
-//! An id is `M` and a message id, or `U` and a random number. Each `-N` after it selects a part. An upload is a file in
-//! the account's directory, encrypted like mail, so any node of the site finds it. It is not replicated.
+//! An id is `M` and a message id, `U` and a random number, or `S` and the hash of a Sieve script. Each `-N` after it
+//! selects a part. An upload is a file in the account's directory, encrypted like mail, so any node of the site finds it. It is not replicated.
 
 use std::time::{Duration, SystemTime};
 
@@ -55,6 +55,10 @@ impl Account {
     /// Returns `None` if the user has no such blob in this account.
     pub fn download<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>>> {
         Box::pin(async move {
+            if id.starts_with(crate::sieve::BLOB_PREFIX) && !self.is_visited() {
+                return Ok(crate::sieve::blob(&*self.host.snapshot()?, id));
+            }
+
             let mut levels = id.split('-');
             let base = levels.next().unwrap_or_default();
             let path: Option<Vec<usize>> =

@@ -5,8 +5,6 @@ use account::{ReadError, Refused};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::limits::RECIPIENTS_MAX;
-
 pub type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +47,9 @@ pub enum ErrorKind {
     ForbiddenMailFrom,
     ForbiddenFrom,
     ForbiddenToSend,
+    AlreadyExists,
+    InvalidSieve,
+    SieveIsActive,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,11 +58,14 @@ pub struct Error {
     pub description: String,
     /// The properties, blobs or recipients at fault.
     names: Vec<String>,
+    /// The limit that was exceeded.
+    #[serde(default)]
+    limit: Option<u64>,
 }
 
 impl ErrorKind {
     pub fn because(self, description: impl ToString) -> Error {
-        Error { kind: self, description: description.to_string(), names: Vec::new() }
+        Error { kind: self, description: description.to_string(), names: Vec::new(), limit: None }
     }
 }
 
@@ -70,7 +74,7 @@ impl Error {
         ErrorKind::InvalidArguments.because(description)
     }
 
-    pub(crate) fn invalid_property(name: &str, description: impl ToString) -> Self {
+    pub fn invalid_property(name: &str, description: impl ToString) -> Self {
         ErrorKind::InvalidProperties.because(description).naming(vec![name.to_owned()])
     }
 
@@ -89,6 +93,10 @@ impl Error {
 
     pub(crate) fn naming(self, names: Vec<String>) -> Self {
         Self { names, ..self }
+    }
+
+    pub(crate) fn beyond(self, limit: u64) -> Self {
+        Self { limit: Some(limit), ..self }
     }
 
     /// Whether the fault lies with the server, and so ends the whole call instead of failing one object.
@@ -110,8 +118,12 @@ impl Error {
         if let Some((_, key)) = lists.into_iter().find(|(listing, _)| *listing == kind) {
             json[key] = json!(self.names);
         }
-        if kind == ErrorKind::TooManyRecipients {
-            json["maxRecipients"] = json!(RECIPIENTS_MAX);
+        if kind == ErrorKind::AlreadyExists {
+            json["existingId"] = json!(self.names.first());
+        }
+        if let Some(limit) = self.limit {
+            json[if kind == ErrorKind::TooManyRecipients { "maxRecipients" } else { "maxSize" }] =
+                limit.into();
         }
         json
     }

@@ -19,6 +19,12 @@ struct Parsers;
 
 #[async_trait]
 impl Accounts for Parsers {
+    fn own_id(&self) -> &str {
+        "own"
+    }
+
+    fn log_refused_submission(&self, _error: &Value) {}
+
     async fn call(&self, _account: &str, call: Call) -> Result<CallOutcome> {
         let arguments = call.arguments;
         Filter::<EmailCondition>::parse(arguments.get("filter"))?;
@@ -66,6 +72,8 @@ pub fn request(text: &[u8], message: &[u8]) -> Option<Value> {
         can_submit: true,
         can_reply: true,
         sharing: Default::default(),
+        sieve: crate::SieveOptions { script_bytes_max: 1 << 10, redirects_max: 1, extensions: &[] },
+        push_key: None,
     };
     let run = |accounts: &dyn Accounts| {
         let parsed = Request::parse(text, &options);

@@ -13,6 +13,8 @@ use nfs_compat::Fs;
 use store::spool::Spooled;
 use store::transform::Encoding;
 
+use crate::push::PushKeys;
+
 /// Work that blocks on the mail volume.
 pub type Job = Box<dyn FnOnce() + Send>;
 
@@ -53,11 +55,17 @@ pub trait Host: Send + Sync {
     /// A query with the same matches that reads fewer messages, if the text index can help. Blocking.
     fn narrow(&self, view: &Arc<MailboxView>, query: &Query) -> Option<Query>;
 
-    /// Whether mail to this address is delivered to the account.
-    async fn is_own_address(&self, address: &str) -> Result<bool, Refused>;
+    /// Whether the account's user may send from this address.
+    async fn is_allowed_sender(&self, address: &str) -> Result<bool, Refused>;
 
     /// Hands a message to the MTA, for all recipients or for none.
     async fn submit(&self, envelope: Envelope, message: Vec<u8>) -> Result<(), NotSent>;
+
+    /// Fails with one line for each error in the Sieve script.
+    async fn check_script(&self, text: Arc<[u8]>) -> Result<(), String>;
+
+    /// Fails unless pushes can go to this URL with these keys.
+    fn check_push(&self, url: &str, keys: Option<&PushKeys>) -> crate::Result<()>;
 }
 
 /// The site's settings.
@@ -71,6 +79,16 @@ pub struct Options {
     /// Whether an MTA takes Sieve's replies.
     pub can_reply: bool,
     pub sharing: Arc<account::access::Sharing>,
+    pub sieve: SieveOptions,
+    /// The public key that signs pushes (RFC 9749), if push is on.
+    pub push_key: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct SieveOptions {
+    pub script_bytes_max: u64,
+    pub redirects_max: u32,
+    pub extensions: &'static [&'static str],
 }
 
 /// The account's directory for uploads and thread ids.
@@ -125,6 +143,12 @@ pub enum NotSent {
     NoRecipient {
         address: String,
         reply: String,
+    },
+    TooLarge {
+        bytes_max: u64,
+    },
+    TooManyRecipients {
+        count_max: u64,
     },
     /// The MTA may have accepted the message.
     Unknown(String),

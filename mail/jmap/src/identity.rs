@@ -106,7 +106,7 @@ impl Account {
             let updated = self.update_identity(&id, patch).await;
             outcome.update(id, updated)?;
         }
-        for id in self.distinct_ids(&arguments.destroy)? {
+        for id in self.without_repeats(&arguments.destroy) {
             let destroyed = match self.identities()?.get(&id) {
                 None => Err(Error::not_found()),
                 Some(_) if id == PRIMARY => Err(ErrorKind::Forbidden.because("the primary identity stays")),
@@ -145,6 +145,6 @@ impl Account {
     }
 
     pub(crate) async fn may_send_as(&self, address: &str) -> Result<bool> {
-        Ok(address.contains('@') && is_bracketable(address) && self.host.is_own_address(address).await?)
+        Ok(address.contains('@') && is_bracketable(address) && self.host.is_allowed_sender(address).await?)
     }
 }

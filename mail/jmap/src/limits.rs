@@ -5,9 +5,9 @@ pub const REQUEST_BYTES_MAX: usize = 10_000_000;
 pub const CONCURRENT_REQUESTS_MAX: usize = 16;
 pub const CONCURRENT_UPLOADS_MAX: usize = 4;
 pub const CALLS_MAX: usize = 64;
-/// The objects of one `/get`, `/set` or `/changes`.
+/// The objects of one `/get` or `/changes`, and those that one `/set` creates or updates.
 pub const OBJECTS_MAX: usize = 1000;
-/// The ids of one page of a query.
+/// The ids of one page of a query, and those that one `/set` destroys.
 pub const QUERY_IDS_MAX: usize = 10_000;
 pub const JSON_DEPTH_MAX: usize = 64;
 /// A parsed value takes many times the memory of its text.
@@ -23,5 +23,6 @@ pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 pub const SMALL_RESPONSE_BYTES: usize = RESPONSE_BYTES_MAX / CONCURRENT_REQUESTS_MAX;
 pub const RECIPIENTS_MAX: usize = 1000;
 pub const IDENTITIES_MAX: usize = 100;
+pub const PUSH_SUBSCRIPTIONS_MAX: usize = 32;
 /// The other accounts that one user's session lists.
 pub const SHARED_ACCOUNTS_MAX: usize = 200;

@@ -1,5 +1,7 @@
 //! The session resource, and the capabilities that it announces (RFC 8620 §2, RFC 8621 §1.3).
 
+use account::api::scripts::SCRIPTS_MAX;
+use account::snapshot::scripts::SCRIPT_NAME_BYTES_MAX;
 use model::name::NAME_LEVELS_MAX;
 use serde_json::{Value, json};
 
@@ -12,16 +14,20 @@ use crate::{Object, Options};
 
 pub(crate) const CORE: &str = "urn:ietf:params:jmap:core";
 const MAIL: &str = "urn:ietf:params:jmap:mail";
-const SUBMISSION: &str = "urn:ietf:params:jmap:submission";
+pub(crate) const SUBMISSION: &str = "urn:ietf:params:jmap:submission";
 const VACATION: &str = "urn:ietf:params:jmap:vacationresponse";
+const QUOTA: &str = "urn:ietf:params:jmap:quota";
+const SIEVE: &str = "urn:ietf:params:jmap:sieve";
+const VAPID: &str = "urn:ietf:params:jmap:webpush-vapid";
 
 /// What a Maildir folder at the top level can always hold. Its whole path must fit into one file name.
 const MAILBOX_NAME_BYTES: usize = 100;
 
 /// The methods of each type, and the capability that a request needs for them.
-const METHODS: [(&str, &str, &str); 10] = [
+const METHODS: [(&str, &str, &str); 14] = [
     ("Core", "echo", CORE),
     ("Blob", "copy", CORE),
+    ("PushSubscription", "get set", CORE),
     ("Mailbox", "get changes query queryChanges set", MAIL),
     ("Thread", "get changes", MAIL),
     ("Email", "get changes query queryChanges set copy import parse", MAIL),
@@ -30,7 +36,11 @@ const METHODS: [(&str, &str, &str); 10] = [
     ("Identity", "get changes set", MAIL),
     ("Identity", "get changes set", SUBMISSION),
     ("EmailSubmission", "get changes query queryChanges set", SUBMISSION),
+    // A client that leaves the capability out does not notice that nothing was sent.
+    ("EmailSubmission", "get changes query queryChanges set", MAIL),
     ("VacationResponse", "get set", VACATION),
+    ("Quota", "get changes query queryChanges", QUOTA),
+    ("SieveScript", "get changes query queryChanges set validate", SIEVE),
 ];
 
 /// Whether a request with these capabilities has the method.
@@ -62,8 +72,9 @@ pub struct Session<'a> {
 
 impl Options {
     pub(crate) fn capabilities(&self) -> Vec<&'static str> {
-        let optional = [(SUBMISSION, self.can_submit), (VACATION, self.can_reply)];
-        [CORE, MAIL]
+        let optional =
+            [(SUBMISSION, self.can_submit), (VACATION, self.can_reply), (VAPID, self.push_key.is_some())];
+        [CORE, MAIL, QUOTA, SIEVE]
             .into_iter()
             .chain(optional.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name))
             .collect()
@@ -71,7 +82,7 @@ impl Options {
 
     /// Changes with the settings, and with the names of the accounts that may be shared with the user.
     pub fn session_state(&self, user: &str, sharers: &[String]) -> String {
-        crate::state::digest_of(&(user, sharers, self.capabilities(), self.message_bytes_max))
+        crate::state::digest_of(&(user, sharers, self.capabilities(), self.message_bytes_max, &self.push_key))
     }
 }
 
@@ -89,6 +100,11 @@ impl Session<'_> {
             "maxObjectsInSet": OBJECTS_MAX,
             "collationAlgorithms": COLLATIONS,
         });
+
+        capabilities[SIEVE] = json!({ "implementation": concat!("Roost ", env!("CARGO_PKG_VERSION")) });
+        if let Some(key) = &self.options.push_key {
+            capabilities[VAPID] = json!({ "applicationServerKey": key });
+        }
 
         let all = self.shared.iter().chain([&self.own]);
         let accounts: Object = all.map(|account| (account.id.clone(), self.describe(account))).collect();
@@ -121,6 +137,15 @@ impl Session<'_> {
                 "mayCreateTopLevelMailbox": is_personal,
             }),
             SUBMISSION => json!({ "maxDelayedSend": 0, "submissionExtensions": {} }),
+            SIEVE => json!({
+                "maxSizeScriptName": SCRIPT_NAME_BYTES_MAX,
+                "maxSizeScript": self.options.sieve.script_bytes_max,
+                "maxNumberScripts": SCRIPTS_MAX,
+                "maxNumberRedirects": self.options.sieve.redirects_max,
+                "sieveExtensions": self.options.sieve.extensions,
+                "notificationMethods": ["mailto"],
+                "externalLists": null,
+            }),
             _ => json!({}),
         };
 

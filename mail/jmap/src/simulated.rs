@@ -42,6 +42,12 @@ impl SimulatedAccounts {
 
 #[async_trait]
 impl Accounts for SimulatedAccounts {
+    fn own_id(&self) -> &str {
+        "own"
+    }
+
+    fn log_refused_submission(&self, _error: &Value) {}
+
     async fn call(&self, _account: &str, call: Call) -> crate::Result<CallOutcome> {
         self.open().await?.call(call).await
     }
@@ -113,11 +119,19 @@ impl Host for SimulatedHost {
         None
     }
 
-    async fn is_own_address(&self, address: &str) -> Result<bool, Refused> {
+    async fn is_allowed_sender(&self, address: &str) -> Result<bool, Refused> {
         Ok(address == USER)
     }
 
     async fn submit(&self, _: Envelope, _: Vec<u8>) -> Result<(), NotSent> {
+        Ok(())
+    }
+
+    async fn check_script(&self, text: Arc<[u8]>) -> Result<(), String> {
+        str::from_utf8(&text).map(drop).map_err(|error| error.to_string())
+    }
+
+    fn check_push(&self, _: &str, _: Option<&crate::push::PushKeys>) -> crate::Result<()> {
         Ok(())
     }
 }

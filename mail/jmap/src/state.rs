@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use crate::limits::OBJECTS_MAX;
 use crate::scope::Scope;
-use crate::{Account, Error, ErrorKind, Result, identity, vacation};
+use crate::{Account, Error, ErrorKind, Result, identity, quota, sieve, vacation};
 
 /// The pauses while this site catches up with the site that issued a state.
 const CATCH_UP_WAITS_MS: [u64; 7] = [20, 50, 100, 200, 400, 800, 1600];
@@ -150,6 +150,8 @@ impl Scope {
         if self.guest.is_none() {
             states.insert("Identity".to_owned(), identity::state(&self.whole, owner));
             states.insert("VacationResponse".to_owned(), vacation::state(&self.whole));
+            states.insert("Quota".to_owned(), quota::state(&self.whole));
+            states.insert("SieveScript".to_owned(), sieve::state(&self.whole));
         }
         states
     }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::blob::message_blob;
-use crate::email::header::addresses;
+use crate::email::header::{address, addresses};
 use crate::email::is_bracketable;
 use crate::limits::RECIPIENTS_MAX;
 use crate::standard::get::GetArguments;
@@ -51,6 +51,7 @@ pub(crate) struct Arguments {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct GivenEnvelope {
+    #[serde(alias = "mailfrom")]
     mail_from: GivenAddress,
     rcpt_to: Vec<GivenAddress>,
 }
@@ -124,7 +125,11 @@ impl Account {
     }
 
     async fn submit(&self, new: &Object) -> Result<Value> {
-        check_settable(new, &["identityId", "emailId", "envelope"])?;
+        check_settable(new, &["identityId", "emailId", "envelope", "undoStatus"])?;
+        if new.get("undoStatus").is_some_and(|status| status == "canceled") {
+            return Err(Error::invalid_property("undoStatus", "a new submission cannot be canceled"));
+        }
+
         let identity = self.resolve(&required::<String>(new, "identityId")?);
         if !self.identities()?.contains_key(&identity) {
             return Err(Error::invalid_property("identityId", "there is no such identity"));
@@ -156,6 +161,10 @@ impl Account {
             NotSent::NoRecipient { address, reply } => {
                 ErrorKind::InvalidRecipients.because(reply).naming(vec![address])
             }
+            NotSent::TooLarge { bytes_max } => {
+                ErrorKind::TooLarge.because("the message is too large").beyond(bytes_max)
+            }
+            NotSent::TooManyRecipients { count_max } => too_many_recipients(count_max),
             NotSent::Unknown(why) => {
                 ErrorKind::ServerPartialFail.because(format!("the message may have been sent: {why}"))
             }
@@ -176,14 +185,22 @@ impl Account {
 
     /// Checks that every author is the user. Returns the address for the envelope.
     async fn check_authors(&self, header: &[u8]) -> Result<String> {
-        let from = addresses_in(header, &["from"]);
-        if from.is_empty() || fields_named(header, b"from").count() > 1 {
-            return Err(ErrorKind::InvalidEmail
-                .because("the message needs one From field")
-                .naming(vec!["from".to_owned()]));
+        let invalid =
+            |name: &str, why: &str| ErrorKind::InvalidEmail.because(why).naming(vec![name.to_owned()]);
+        if fields_named(header, b"from").count() != 1 {
+            return Err(invalid("from", "the message needs one From field"));
         }
 
-        let mut authors = addresses_in(header, &["sender", "from", "resent-sender", "resent-from"]);
+        // Other programs may read an author in text that a forgiving parser skips.
+        let mut authors = Vec::new();
+        for name in ["sender", "from", "resent-sender", "resent-from"] {
+            for field in fields_named(header, name.as_bytes()).take(AUTHORS_MAX + 1) {
+                let list = message::Address::exact_list(&field.unfolded(header.len()), AUTHORS_MAX);
+                let list = list.ok_or_else(|| invalid(name, "this field is not a list of addresses"))?;
+                authors.extend(list.iter().map(|entry| address(entry).email));
+            }
+        }
+
         for (position, address) in authors.iter().enumerate() {
             if position >= AUTHORS_MAX || !self.may_send_as(address).await? {
                 return Err(ErrorKind::ForbiddenFrom
@@ -228,15 +245,30 @@ impl Account {
             envelope.recipients.iter().filter(|address| !is_valid(address)).cloned().collect();
         match envelope.recipients.len() {
             0 => Err(ErrorKind::NoRecipients.because("the message has no recipient")),
-            count if count > RECIPIENTS_MAX => {
-                Err(ErrorKind::TooManyRecipients.because("there are too many recipients"))
-            }
+            count if count > RECIPIENTS_MAX => Err(too_many_recipients(RECIPIENTS_MAX as u64)),
             _ if !invalid.is_empty() => {
                 Err(ErrorKind::InvalidRecipients.because("these are not addresses").naming(invalid))
             }
             _ => Ok(envelope),
         }
     }
+}
+
+fn too_many_recipients(count_max: u64) -> Error {
+    ErrorKind::TooManyRecipients.because("there are too many recipients").beyond(count_max)
+}
+
+/// The outcome of an `EmailSubmission/set` by a user who may not send.
+pub fn refuse_submissions(arguments: Object) -> Result<CallOutcome> {
+    let arguments: SetArguments = parse(arguments)?;
+    arguments.check_count()?;
+
+    let refusal = ErrorKind::ForbiddenToSend.because("this user may not send mail").to_json();
+    let mut response = SetOutcome::default().into_response(STATE.to_owned(), STATE.to_owned());
+    for creation_id in arguments.create.keys() {
+        response["notCreated"][creation_id] = refusal.clone();
+    }
+    Ok(response.into())
 }
 
 fn addresses_in(header: &[u8], names: &[&str]) -> Vec<String> {

@@ -32,6 +32,19 @@ impl Address {
         list.entries.pop().filter(|address| list.cursor.peek().is_none() && address.parts().is_some())
     }
 
+    /// Parses text that is nothing but complete addresses with commas between them, and at most `count_max`.
+    pub fn exact_list(text: &[u8], count_max: usize) -> Option<Vec<Self>> {
+        let mut list = AddressListParser { cursor: Cursor::new(text), entries: Vec::new(), count_max };
+        while list.entries.is_empty() || (list.entries.len() < count_max && list.cursor.eat(b',')) {
+            list.cursor.skip_cfws();
+            list.mailbox();
+            list.cursor.skip_cfws();
+        }
+
+        let are_complete = list.entries.iter().all(|address| address.parts().is_some());
+        (are_complete && list.cursor.peek().is_none()).then_some(list.entries)
+    }
+
     /// Returns the local part and the domain, or `None` for a group marker or a malformed address.
     pub fn parts(&self) -> Option<(&[u8], &[u8])> {
         let mailbox = self.mailbox.as_deref()?;
@@ -223,6 +236,15 @@ mod tests {
         assert_eq!(show("a . b @ c . d"), "(NIL|NIL|a.b|c.d)");
         assert_eq!(show("=?utf-8?q?J=C3=BCrgen?= <j@x>"), "(=?utf-8?q?J=C3=BCrgen?=|NIL|j|x)");
         assert_eq!(show("J. R. Tolkien <j@x>"), "(J. R. Tolkien|NIL|j|x)");
+    }
+
+    #[test]
+    fn an_exact_list_has_nothing_that_another_parser_could_take_for_an_address() {
+        let count = |text: &str| Address::exact_list(text.as_bytes(), 2).map(|list| list.len());
+        assert_eq!([" a@b (A)", "A <a@b> , \"c@d\" <e@f>"].map(count), [Some(1), Some(2)]);
+        for text in ["", "a@b <c@d>", "<a@b> <c@d>", "a@b; c@d", "a@b,", "G: a@b;", "a@b, c@d, e@f"] {
+            assert_eq!(count(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -8,6 +8,16 @@ use crate::{collation, words};
 /// Only this many octets of a subject are compared.
 const SUBJECT_BYTES_MAX: usize = 4096;
 
+/// What mail programs put before the subject of a reply or a forward, folded. Thread ids depend on this list, so it
+/// must not change.
+const MARKERS: [&str; 33] = [
+    "RE", "FWD", "FW", "AW", "WG", "SV", "VS", "VB", "VL", "FS", "ANTW", "DOORST", "TR", "RV", "RES", "ENC",
+    "R", "I", "RIF", "ODP", "PD", "YNT", "ILT", "ATB", "BLS", "ΑΠ", "ΠΡΘ", "ОТВ", "回复", "回覆", "答复",
+    "转发", "轉寄",
+];
+/// The first markers are those of RFC 5256.
+const MARKERS_OF_RFC: usize = 3;
+
 /// A subject for comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
@@ -20,10 +30,19 @@ pub struct Subject {
 impl Subject {
     /// Reads the unfolded value of a `Subject:` field.
     pub fn of(value: &[u8]) -> Self {
+        Self::without(&MARKERS[..MARKERS_OF_RFC], value)
+    }
+
+    /// Like [`Self::of`], but also strips the markers of other languages.
+    pub fn in_any_language(value: &[u8]) -> Self {
+        Self::without(&MARKERS, value)
+    }
+
+    fn without(markers: &[&str], value: &[u8]) -> Self {
         let value = value.get(..SUBJECT_BYTES_MAX).unwrap_or(value);
         let folded = collation::folded(&words::decode(value));
         let text = folded.split_whitespace().collect::<Vec<_>>().join(" ");
-        let mut stripping = SubjectStripper { rest: &text, is_reply: false };
+        let mut stripping = SubjectStripper { markers, rest: &text, is_reply: false };
         stripping.run();
         Self { base: stripping.rest.to_owned(), is_reply: stripping.is_reply }
     }
@@ -32,6 +51,7 @@ impl Subject {
 /// The algorithm of RFC 5256 §2.1, on folded text with single spaces. Each step shortens `rest` or ends the
 /// loop.
 struct SubjectStripper<'a> {
+    markers: &'a [&'a str],
     rest: &'a str,
     is_reply: bool,
 }
@@ -65,10 +85,11 @@ impl SubjectStripper<'_> {
         while let Some(after) = after_blob(rest) {
             rest = after;
         }
-        let word = ["RE", "FWD", "FW"].iter().find_map(|word| rest.strip_prefix(word));
-        let Some(after) = word.map(str::trim_start) else { return false };
-        let after = after_blob(after).unwrap_or(after);
-        let Some(after) = after.strip_prefix(':') else { return false };
+        let after_marker = |marker: &&str| {
+            let after = rest.strip_prefix(marker)?.trim_start();
+            after_blob(after).unwrap_or(after).strip_prefix(':')
+        };
+        let Some(after) = self.markers.iter().find_map(after_marker) else { return false };
         self.rest = after.trim_start();
         self.is_reply = true;
         true

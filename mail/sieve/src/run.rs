@@ -126,7 +126,9 @@ impl<'a> Run<'a> {
         for (index, script) in scripts.iter().enumerate() {
             self.script = index;
             self.deferred = (index + 1 < scripts.len()).then_some(false);
+            let earlier = self.actions.len();
             self.block(script.block())?;
+            self.drop_replies_if_rejected(earlier);
             self.is_kept |= self.deferred == Some(true);
             if !self.is_kept {
                 break;
@@ -134,6 +136,16 @@ impl<'a> Run<'a> {
             self.scope = VariableScope::default();
         }
         Ok(())
+    }
+
+    /// A rejection replaces the vacation replies among the first `earlier` actions, of which its script knows nothing.
+    fn drop_replies_if_rejected(&mut self, earlier: usize) {
+        if self.actions.iter().any(|action| matches!(action, Action::Reject(_))) {
+            let is_reply = |action: &mut Action| {
+                matches!(action, Action::Write(GeneratedMail { remembered: Some(_), .. }))
+            };
+            self.actions.extract_if(..earlier, is_reply).for_each(drop);
+        }
     }
 
     /// Applies the implicit keep (RFC 5228 §2.10.2) and checks for incompatible actions.

@@ -6,6 +6,7 @@ pub mod deliverer;
 pub mod delivery;
 pub mod frontend;
 pub mod rebalance;
+pub mod relay;
 pub mod services;
 
 use roost_accounts::{accounts, budgets, cluster, integrations, pool, telemetry, time, volume};

@@ -7,6 +7,7 @@ mod link;
 mod nodes;
 mod relay;
 mod session;
+mod submission;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

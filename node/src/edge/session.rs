@@ -17,20 +17,20 @@ use super::{Edge, relay};
 use crate::cluster::sessions::SessionRegistration;
 use crate::frontend::connection::{broken, read_with, sleep_until, stopped};
 use crate::frontend::edge_protocol::{Credentials, EdgeClient, EdgeRequest, LoginReply};
-use crate::frontend::listener::{ClientHandler, ListenerContext, Protocol, connection};
+use crate::frontend::listener::{ClientHandler, Engine, ListenerContext, Protocol, connection};
 use crate::frontend::stream::Stream;
 use crate::time;
 
-struct EdgeLogin<'a> {
-    edge: &'a Edge,
-    client: LoginContext,
-    registration: &'a SessionRegistration,
-    link: Option<NodeLink>,
+pub(super) struct EdgeLogin<'a> {
+    pub(super) edge: &'a Edge,
+    pub(super) client: LoginContext,
+    pub(super) registration: &'a SessionRegistration,
+    pub(super) link: Option<NodeLink>,
     /// Set while the client owes its first SASL message, whose user name selects the node.
     mechanism: Option<Mechanism>,
     /// The input after the login command.
     unread: Bytes,
-    input_ended: &'a InputEnded,
+    pub(super) input_ended: &'a InputEnded,
 }
 
 impl ClientHandler for Edge {
@@ -45,10 +45,6 @@ impl ClientHandler for Edge {
         registration: SessionRegistration,
         protocol: &Protocol,
     ) -> CloseReason {
-        let Some(begin) = &protocol.begin else {
-            return Box::pin(self.relay_jmap(stream, client, &registration)).await;
-        };
-
         let input_ended = InputEnded::new();
         let mut login = EdgeLogin {
             edge: self,
@@ -59,6 +55,12 @@ impl ClientHandler for Edge {
             unread: Bytes::new(),
             input_ended: &input_ended,
         };
+        let begin = match &protocol.engine {
+            Engine::Session(begin) => begin,
+            Engine::Jmap => return Box::pin(self.relay_jmap(stream, client, &registration)).await,
+            Engine::Submission => return Box::pin(login.relay_submission(stream)).await,
+        };
+
         let exchange = Box::pin(login.run(&mut stream, begin(self.connection(client))));
         // The session enforces the login timeout. This one covers a client that does not read.
         match tokio::time::timeout(self.listeners.login_timeout * 2, exchange)
@@ -97,7 +99,7 @@ impl Edge {
         Err(failure)
     }
 
-    fn connection(&self, client: LoginContext) -> Connection {
+    pub(super) fn connection(&self, client: LoginContext) -> Connection {
         let own = connection(&self.listeners, client.remote, client.tls);
         let offer = self.nodes.offer.read();
         let offered = |with_plaintext: bool| {
@@ -230,7 +232,7 @@ impl EdgeLogin<'_> {
         }
     }
 
-    async fn forward(&mut self, request: BackendRequest) -> io::Result<LoginReply> {
+    pub(super) async fn forward(&mut self, request: BackendRequest) -> io::Result<LoginReply> {
         let BackendRequest::Auth(request) = request else {
             return Ok(LoginReply::Failed(LoginFailed::Credentials));
         };

@@ -43,7 +43,8 @@ impl EdgeService {
                 request @ (EdgeRequest::Login(..)
                 | EdgeRequest::Jmap { .. }
                 | EdgeRequest::SaslResponse(_)
-                | EdgeRequest::Open { .. }) => {
+                | EdgeRequest::Open { .. }
+                | EdgeRequest::OpenSubmission { .. }) => {
                     return self.front.serve_edge(Stream::Edge(Box::new(stream)), request).await;
                 }
             }
@@ -77,6 +78,7 @@ impl EdgeService {
             owners: hex::encode(owners),
             reuses_connections: true,
             knows_input_ended: true,
+            submission: self.front.submission_offers(),
         }
     }
 }

@@ -222,8 +222,14 @@ impl EnrolmentService {
         self.node.change_roster(edit).await
     }
 
-    async fn answer(&self, caller: Option<Caller>, question: &Question) -> Result<Answer, RosterRefusal> {
+    async fn answer(
+        &self,
+        caller: Option<Caller>,
+        question: &serde_json::Value,
+    ) -> Result<Answer, RosterRefusal> {
         let peer = self.peer_site(caller.as_ref())?;
+        let question: Question = serde_json::from_value(question.clone())
+            .map_err(|error| RosterRefusal::Impossible(error.to_string()))?;
         let answer = question.answer_for(Arc::clone(&self.node), &peer).await;
         answer.map_err(|error| RosterRefusal::Impossible(error.message))
     }

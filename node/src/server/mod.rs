@@ -33,6 +33,7 @@ pub(crate) mod reload_socket;
 pub(crate) mod restart;
 pub mod same_tree;
 pub mod search_options;
+mod sending_options;
 pub mod share_volume;
 mod shared_settings;
 pub(crate) mod shutdown;
@@ -341,6 +342,7 @@ fn start_spool(config: &Config, fs: &Arc<dyn Fs>, storage: &SiteStorage, run: u6
 
 fn delivery_filter(
     config: &Config,
+    keys: &KeyFiles,
     volume: (Arc<dyn Fs>, Arc<Spool>, Arc<IoPool>),
     dicts: &Dicts,
     programs: Programs,
@@ -353,7 +355,53 @@ fn delivery_filter(
     let mut filter = Filter::new(config, &name, names, sharing, volume, dicts.clone(), programs)
         .map_err(Misconfigured::of)?;
     filter.hooks = hooks;
+    filter.relay = sending_options::relay_of_sieve(config, keys).map_err(Misconfigured::of)?;
     Ok(filter)
+}
+
+/// What is built before the [`Services`].
+struct ServiceParts {
+    shared: RegistryContext,
+    spool: Arc<Spool>,
+    dicts: Dicts,
+    filter: Filter,
+    router: Router,
+}
+
+impl ServiceParts {
+    fn into_services(self, config: &Config, keys: &Arc<KeyFiles>, pool: &Arc<Pool>) -> Result<Services> {
+        let Self { shared, spool, dicts, filter, router } = self;
+        Ok(Services {
+            auth: Arc::clone(&shared.auth),
+            backups: backup_options::backups(config, keys, spool.encoding())?,
+            standby: Arc::clone(&shared.standby),
+            sharing: shared.sharing.clone(),
+            revocations: Arc::clone(&shared.revocations),
+            pushes: shared.pushes.clone().unwrap_or_default(),
+            relay: sending_options::start_relay_of_clients(config, keys).map_err(Misconfigured::of)?,
+            spool,
+            threads: Arc::clone(&shared.threads),
+            homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
+            directory: Arc::clone(&shared.directory),
+            lifecycle: Default::default(),
+            sessions: Arc::new(SessionTable::default()),
+            shares: crate::budgets::shares::Shares::new(&config.limits, shared.metrics.budget_waits.clone()),
+            sessions_per_user_max: config.limits.connections_per_user as usize,
+            recipient_delimiter: config.mail.recipient_delimiter.clone(),
+            quotas: options::quotas(config).map_err(Misconfigured::of)?.into(),
+            last_login: LastLogin::new(&config.auth, &dicts),
+            dicts,
+            filter,
+            events: Arc::clone(&shared.events),
+            metrics: Arc::clone(&shared.metrics),
+            router,
+            departures: Departures::default(),
+            local_shared: LocalSharedQueue::default(),
+            private_indexes: PrivateIndexes::new(&config.acl),
+            names: protocols::names(config),
+            registry: Registry::new(shared, Arc::clone(pool)),
+        })
+    }
 }
 
 fn assemble(
@@ -373,8 +421,7 @@ fn assemble(
     let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
     let threads = Arc::new(IoPool::start(Arc::clone(&watch), workers(&config))?);
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
-    let events = search_options::events(&config, &keys, &metrics, &storage, hooks.clone())
-        .map_err(Misconfigured::of)?;
+    let events = search_options::events(&config, &keys, &metrics, &storage, hooks.clone());
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -398,49 +445,25 @@ fn assemble(
         metrics: Arc::clone(&metrics),
         takeovers: TakeOvers::default(),
         revocations: Arc::default(),
+        pushes: config.jmap.push.key.is_some().then(Arc::default),
         monitor: Arc::clone(&watch),
         threads: Arc::clone(&threads),
-        directory: Arc::clone(&directory),
-        auth: Arc::clone(&auth),
+        directory,
+        auth,
         slots: FileLimit::current().account_slots(),
         memory_bytes_max: config.limits.account_memory.0,
         virtuals: search_options::virtual_mailboxes(&config),
         indexer: search_options::indexer(&config, &keys, &storage).map_err(Misconfigured::of)?,
-        events: Arc::clone(&events),
+        events: events.map_err(Misconfigured::of)?,
         storage,
         sharing: protocols::sharing(&config.acl).unwrap_or_default(),
     };
 
     let volume = (fs.clone(), spool.clone(), threads.clone());
-    let filter = delivery_filter(&config, volume, &dicts, programs(config.sieve.program_timeout), hooks)?;
-    let services = Services {
-        auth,
-        backups: backup_options::backups(&config, &keys, spool.encoding())?,
-        standby: Arc::clone(&shared.standby),
-        sharing: shared.sharing.clone(),
-        revocations: Arc::clone(&shared.revocations),
-        registry: Registry::new(shared, Arc::clone(pool)),
-        spool,
-        threads,
-        homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
-        directory,
-        lifecycle: Default::default(),
-        sessions: Arc::new(SessionTable::default()),
-        shares: crate::budgets::shares::Shares::new(&config.limits, metrics.budget_waits.clone()),
-        sessions_per_user_max: config.limits.connections_per_user as usize,
-        recipient_delimiter: config.mail.recipient_delimiter.clone(),
-        quotas: options::quotas(&config).map_err(Misconfigured::of)?.into(),
-        last_login: LastLogin::new(&config.auth, &dicts),
-        dicts,
-        filter,
-        events,
-        metrics: Arc::clone(&metrics),
-        router,
-        departures: Departures::default(),
-        local_shared: LocalSharedQueue::default(),
-        private_indexes: PrivateIndexes::new(&config.acl),
-        names: protocols::names(&config),
-    };
+    let filter =
+        delivery_filter(&config, &keys, volume, &dicts, programs(config.sieve.program_timeout), hooks)?;
+    let parts = ServiceParts { shared, spool, dicts, filter, router };
+    let services = parts.into_services(&config, &keys, pool)?;
 
     Ok(NodeContext {
         name: options::node_name(&config),
@@ -495,11 +518,12 @@ fn listen(
         Arc::clone(&running.metrics),
         stopping.clone(),
     );
+    let push = sending_options::push(config, &running.keys).map_err(Misconfigured::of)?;
     let front = Arc::new(Frontend {
         services: Arc::clone(&running.services),
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
         listeners: ListenerContext { sessions: Arc::clone(&running.services.sessions), ..listeners },
-        jmap: JmapService::start(config, &running.services, closing.clone())?,
+        jmap: JmapService::start(config, &running.services, push, closing.clone())?,
     });
     admin::connect_app_passwords(running);
 

@@ -60,6 +60,7 @@ pub fn limits(config: &Config) -> Limits {
             .collect(),
         purge_adopted: config.mail.purge_adopted,
         uidl_format: account::snapshot::uidl::UidlFormat::read(&config.quirks.pop3_uidl_format),
+        thread_rule: crate::frontend::protocols::thread_rule(config),
         accents: if config.search.ignore_accents { Accents::Ignored } else { Accents::Matter },
         ..Limits::default()
     }

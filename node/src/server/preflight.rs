@@ -19,8 +19,8 @@ use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
 use crate::roster::{follower, store};
 use crate::server::{
-    Misconfigured, databases, follow_roster, options, peer_listener, privileges, search_options, sockets,
-    storage_options,
+    Misconfigured, databases, follow_roster, options, peer_listener, privileges, search_options,
+    sending_options, sockets, storage_options,
 };
 use crate::settings::node_file::NodeFile;
 use crate::volume::startup_check;
@@ -116,6 +116,8 @@ impl PreflightReport {
         self.record_error("", crate::server::http::access::load_tokens(config, keys).map(drop));
         self.record_error("", search_options::search_engine(config, keys, Arc::new(DiskFs::new())).map(drop));
         self.record_error("", search_options::webhooks(config, keys).map(drop));
+        self.record_error("", sending_options::relay_options(config, keys).map(drop));
+        self.record_error("", sending_options::push(config, keys).map(drop));
 
         let encoding = storage_options::encoding(config, keys);
         if encoding.as_ref().is_ok_and(|encoding| !encoding.can_read_back()) {

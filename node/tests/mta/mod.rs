@@ -85,7 +85,15 @@ fn serve(
             say(rcpt_reply)?;
         } else if line == "DATA" {
             say("354 go on")?;
-            let text: Vec<String> = lines.by_ref().take_while(|line| line != ".").collect();
+            let mut is_whole = false;
+            let is_text = |line: &String| {
+                is_whole = line == ".";
+                !is_whole
+            };
+            let text: Vec<String> = lines.by_ref().take_while(is_text).collect();
+            if !is_whole {
+                return Ok(());
+            }
             sent.lock().push((from.clone(), to.clone(), text.join("\n")));
             if rcpt_reply == THEN_HANG_UP {
                 return Ok(());

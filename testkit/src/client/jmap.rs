@@ -69,6 +69,11 @@ impl Jmap {
         Ok(client)
     }
 
+    /// Adds header fields to every later request, each with its line end.
+    pub fn add_fields(&mut self, fields: &str) {
+        self.fields += fields;
+    }
+
     pub fn read_session(&mut self, path: &str) -> Result<()> {
         self.session = self.http("GET", path, "", b"")?.accepted()?.json();
         self.account = self.session["primaryAccounts"]["urn:ietf:params:jmap:mail"]
@@ -188,6 +193,12 @@ impl Jmap {
         let path = format!("{}?{query}", path.split('?').next().unwrap_or_default());
         let fields = last_event_id.map(|id| format!("Last-Event-ID: {id}\r\n")).unwrap_or_default();
         self.http("GET", &path, &fields, b"")?.accepted().map(drop)
+    }
+
+    /// Opens an event source that stays open, and returns its first event, which has the present states.
+    pub fn follow(&mut self, types: &str) -> Result<Value> {
+        self.listen(&format!("types={types}&closeafter=no&ping=0"), None)?;
+        self.next_event()?.ok_or_else(|| Failure::Lost("the stream has ended".to_owned()))
     }
 
     /// The next event as an object of its fields, or `None` at the end of the stream.

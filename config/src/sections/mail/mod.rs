@@ -54,6 +54,9 @@ section! {
         /// The escape character of Dovecot's listescape plugin, usually a backslash. With it, the names in a
         /// Maildir can contain dots. Must be the same on all nodes of a site.
         name_escape: Option<String> = None,
+        /// In mail that is received from this day on, such as "2030-12-31", markers like "AW:" and "SV:" count as
+        /// "Re:" for thread ids. Choose a day that has not begun, set it at all sites, and never change it.
+        reply_markers_from: Option<crate::Day> = None,
         /// With "automatic", another server's store is adopted when its account is first used. With "manual", it
         /// is left alone until `roost adopt`, and its user's logins and mail are deferred.
         adopt: Adoption = Adoption::Automatic,

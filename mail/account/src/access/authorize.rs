@@ -1,7 +1,7 @@
 //! Checks a guest's requests against the ACLs, and rewrites them for the account.
 
 use model::rights::{Right, Rights};
-use model::{Flag, MailboxName};
+use model::{Flag, MailboxId, MailboxName, Uid};
 
 use super::{Guest, Purpose, SeenFlag};
 use crate::api::metadata::Annotation;
@@ -74,11 +74,11 @@ impl Guest {
                 Change::Replace { from, uid, append: self.append(append)? }
             }
             Change::Copy { from, uids, to } => {
-                require(self.rights_named(&to)?, Right::Insert)?;
+                self.may_copy(seen, from.mailbox, &uids, &to)?;
                 Change::Copy { from, uids, to: self.local(&to)? }
             }
             Change::Move { from, uids, to } => {
-                require(self.rights_named(&to)?, Right::Insert)?;
+                self.may_copy(seen, from.mailbox, &uids, &to)?;
                 let source = self.rights(seen, from.mailbox);
                 require(source, Right::Trash)?;
                 require(source, Right::Expunge)?;
@@ -133,6 +133,30 @@ impl Guest {
             | Change::EditScript(_)
             | Change::RecordSieveHistory(_) => return Err(Denied::NoRight),
         })
+    }
+
+    /// A copy keeps its flags, so the guest needs the right to set each of them at the destination (RFC 4314 §4).
+    fn may_copy(
+        &self,
+        seen: &Snapshot,
+        from: MailboxId,
+        uids: &[Uid],
+        to: &MailboxName,
+    ) -> Result<(), Denied> {
+        let rights = self.rights_named(to)?;
+        require(rights, Right::Insert)?;
+
+        let view = seen.by_id(from).and_then(|(_, entry)| entry.view.as_ref()).ok_or(Denied::NoMailbox)?;
+        for message in uids.iter().filter_map(|uid| view.flags_of(*uid)) {
+            message
+                .flags
+                .iter()
+                .try_for_each(|flag| require(rights, Right::to_change(&Flag::System(flag))))?;
+            if !message.keywords().is_empty() {
+                require(rights, Right::Write)?;
+            }
+        }
+        Ok(())
     }
 
     /// Authorizes an APPEND, and drops flags that the guest could not set with STORE (RFC 4314 §4).

@@ -19,6 +19,8 @@ use crate::snapshot::{MailboxEntry, MailboxView, Snapshot};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Client,
+    /// A client that cannot name a mailbox unless it is listed, so reading needs the lookup right too.
+    Browsing,
     /// The guest's Sieve script files a message, for which the post right is enough.
     Delivery,
 }
@@ -95,7 +97,8 @@ impl Guest {
             let rights = self.rights(whole, view.id);
             self.known.insert(local.clone(), (view.id, rights));
             let readable = rights.contains(Right::Read);
-            if !(readable || rights.contains(Right::Lookup)) || self.is_bare_prefix(local, view) {
+            let is_known = rights.contains(Right::Lookup) || (readable && self.purpose != Purpose::Browsing);
+            if !is_known || self.is_bare_prefix(local, view) {
                 continue;
             }
             let Some(name) = self.shown_name(local) else { continue };

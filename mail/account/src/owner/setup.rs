@@ -62,6 +62,7 @@ pub struct Limits {
     /// The POP3 UIDL format, which should match the previous server's.
     pub uidl_format: UidlFormat,
     pub accents: Accents,
+    pub thread_rule: crate::reader::thread_id::ThreadRule,
     /// True for the account of a public namespace. A new top-level mailbox then starts with the ACL of INBOX.
     pub is_public: bool,
 }
@@ -82,6 +83,7 @@ impl Default for Limits {
             whole_checkpoint_bytes: 1 << 20,
             uidl_format: UidlFormat::default(),
             accents: Accents::Matter,
+            thread_rule: Default::default(),
             is_public: false,
         }
     }

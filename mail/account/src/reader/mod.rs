@@ -92,6 +92,7 @@ pub struct Reader {
     origins: Option<Arc<Origins>>,
     searcher: Option<std::sync::Weak<()>>,
     accents: Accents,
+    pub thread_rule: thread_id::ThreadRule,
 }
 
 /// Finds the real mailbox of a message in a virtual one.
@@ -111,6 +112,7 @@ impl Reader {
         cache: Option<Arc<FieldCache>>,
         read_failures: Arc<ReadFailures>,
         accents: Accents,
+        thread_rule: thread_id::ThreadRule,
     ) -> Self {
         Self {
             bodies,
@@ -121,6 +123,7 @@ impl Reader {
             origins: None,
             searcher: None,
             accents,
+            thread_rule,
         }
     }
 

@@ -20,7 +20,7 @@ use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
 use crate::reader::parallel;
 use crate::reader::query::Query;
-use crate::reader::thread_id::ThreadId;
+use crate::reader::thread_id::{ThreadId, ThreadRule};
 use crate::snapshot::MessageView;
 
 /// The cost of a search key that needs the whole message.
@@ -79,7 +79,8 @@ impl Reader {
 
             let header = &self.header_or_read(header.clone()?, mailbox, message)?;
             let open = &mut || self.window(mailbox, message);
-            Search { open, message, header, searcher, whole: None }.is_match(&prepared)
+            Search { open, message, header, searcher, thread_rule: self.thread_rule, whole: None }
+                .is_match(&prepared)
         };
 
         if prepared.cost() < WHOLE_MESSAGE {
@@ -100,8 +101,15 @@ impl Query {
         let header = body.read_header(PARSE_BYTES_MAX)?;
         let mut window = Some(Window::new(body, PARSE_BYTES_MAX));
         let open = &mut || window.take().ok_or(ReadError::Gone);
-        Search { open, message, header: &header, searcher: None, whole: None }
-            .is_match(&PreparedQuery::of(self, Accents::Matter))
+        Search {
+            open,
+            message,
+            header: &header,
+            searcher: None,
+            thread_rule: Default::default(),
+            whole: None,
+        }
+        .is_match(&PreparedQuery::of(self, Accents::Matter))
     }
 }
 
@@ -196,6 +204,7 @@ struct Search<'a> {
     /// A header with at least the fields that the query needs.
     header: &'a [u8],
     searcher: Option<&'a Weak<()>>,
+    thread_rule: ThreadRule,
     whole: Option<(MimePart, Window)>,
 }
 
@@ -222,7 +231,10 @@ impl Search<'_> {
                 }
                 Ok(false)
             }
-            PreparedQuery::Thread(id) => Ok(ThreadId::of(self.message.message, self.header) == *id),
+            PreparedQuery::Thread(id) => {
+                Ok(self.thread_rule.thread_of(self.message.message, self.message.internal_date, self.header)
+                    == *id)
+            }
             PreparedQuery::Sent { day, before } => Ok(self.was_sent(*day, *before)),
             PreparedQuery::Header(name, needle) => Ok(needle.is_in_field(self.header, name.as_bytes())),
             PreparedQuery::Body(needle) => self.scan(|root, window| needle.is_in_body(root, window)),

@@ -1,7 +1,9 @@
 //! A message's thread, as JMAP's `threadId` (RFC 8621 §3) and IMAP's THREADID (RFC 8474 §5.2) report it.
 //!
-//! Invariant: the id depends only on the message itself, so it is the same at all sites and never changes.
+//! Invariant: the id depends only on the message, its internal date and the [`ThreadRule`], so it is the same at all
+//! sites and never changes.
 
+use message::Subject;
 use message::header::fields_named;
 use model::MessageId;
 
@@ -14,19 +16,33 @@ const FIELD_BYTES_MAX: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ThreadId(pub [u8; 16]);
 
+/// Decides which reply markers are stripped from a subject.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ThreadRule {
+    /// The internal date from which the markers of all languages count. Earlier messages keep the ids that clients know.
+    pub all_markers_from_s: Option<i64>,
+}
+
+impl ThreadRule {
+    pub fn thread_of(self, message: MessageId, internal_date: i64, header: &[u8]) -> ThreadId {
+        let is_new = self.all_markers_from_s.is_some_and(|from| from <= internal_date);
+        ThreadId::of(message, header, if is_new { Subject::in_any_language } else { Subject::of })
+    }
+}
+
 impl ThreadId {
-    /// The header fields that [`Self::of`] needs.
+    /// The header fields that [`ThreadRule::thread_of`] needs.
     pub fn fields() -> Fields {
         Fields::named(ROOT_FIELDS.into_iter().chain(["subject"]))
     }
 
     /// A hash of the root reference and the base subject. Clients store the result, so this function must not change.
-    pub fn of(message: MessageId, header: &[u8]) -> Self {
+    fn of(message: MessageId, header: &[u8], subject_of: fn(&[u8]) -> Subject) -> Self {
         let value_of =
             |name: &str| Some(fields_named(header, name.as_bytes()).next()?.unfolded(FIELD_BYTES_MAX));
         let root = ROOT_FIELDS.into_iter().find_map(|name| message::ids(&value_of(name)?).next());
         let root = root.unwrap_or_else(|| message.as_bytes().to_vec());
-        let subject = message::Subject::of(&value_of("subject").unwrap_or_default());
+        let subject = subject_of(&value_of("subject").unwrap_or_default());
 
         let mut hasher = blake3::Hasher::new_derive_key("roost 2026 thread id");
         hasher.update(&(root.len() as u64).to_le_bytes()).update(&root).update(subject.base.as_bytes());
@@ -54,7 +70,23 @@ mod tests {
     use super::*;
 
     fn thread(message: u8, header: &str) -> String {
-        ThreadId::of(MessageId::from_bytes([message; 16]), header.as_bytes()).to_string()
+        ThreadRule::default()
+            .thread_of(MessageId::from_bytes([message; 16]), 0, header.as_bytes())
+            .to_string()
+    }
+
+    #[test]
+    fn replies_in_other_languages_join_the_root_from_the_rules_date_on() {
+        let rule = ThreadRule { all_markers_from_s: Some(100) };
+        let root = thread(1, "Message-ID: <a@x>\r\nSubject: Plan\r\n");
+        for subject in ["AW: Plan", "Re: aw: Plan", "SV[2]: Plan", "Res: Plan", "Отв: Plan", "回复：Plan"]
+        {
+            let header = format!("References: <a@x>\r\nSubject: {subject}\r\n");
+            let at =
+                |date| rule.thread_of(MessageId::from_bytes([2; 16]), date, header.as_bytes()).to_string();
+            assert_eq!([at(100), at(99)], [root.clone(), thread(2, &header)], "{subject}");
+            assert_ne!(at(99), root);
+        }
     }
 
     #[test]

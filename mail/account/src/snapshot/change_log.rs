@@ -106,6 +106,8 @@ pub struct TreeNode {
     pub exists: bool,
     /// If several mailboxes have one special use, only the first by name has it here.
     pub role: Option<SpecialUse>,
+    /// Whether its role is `important`. A special use comes first.
+    pub is_important: bool,
     pub is_subscribed: bool,
     pub sort_order: u32,
 }

@@ -18,6 +18,9 @@ pub(crate) const APP_PASSWORD: &str = "/private/vendor/roost/app-password/";
 /// Prefix of the account entries that hold what only JMAP clients see.
 const JMAP: &str = "/private/vendor/roost/jmap/";
 
+/// Prefix of those entries that hold push subscriptions. The id follows.
+pub(crate) const PUSH_SUBSCRIPTION: &str = "/private/vendor/roost/jmap/push/";
+
 /// A metadata entry name, such as `/private/comment`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MetadataKey(Arc<str>);
@@ -74,6 +77,15 @@ impl MetadataKey {
     /// The entry with a mailbox's place among its siblings, in decimal.
     pub fn of_sort_order(mailbox: MailboxId) -> Self {
         Self::of_jmap(&format!("sort-order/{mailbox}"))
+    }
+
+    /// The entry with the id of the mailbox whose role is `important`, which no special use stands for.
+    pub fn of_important_mailbox() -> Self {
+        Self::of_jmap("important")
+    }
+
+    pub fn of_push_subscription(id: &str) -> Self {
+        Self(format!("{PUSH_SUBSCRIPTION}{id}").into())
     }
 
     pub(crate) fn is_of_jmap(key: &str) -> bool {
@@ -133,6 +145,11 @@ impl Metadata {
 
     pub fn get(&self, of: Option<MailboxId>, key: &MetadataKey) -> Option<&Arc<[u8]>> {
         self.app_passwords.get(key).or_else(|| self.jmap.get(key)).or_else(|| self.values.get(&of)?.get(key))
+    }
+
+    /// Each with its id.
+    pub fn push_subscriptions(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.jmap.iter().filter_map(|(key, value)| Some((key.0.strip_prefix(PUSH_SUBSCRIPTION)?, &**value)))
     }
 
     pub(crate) fn bytes(&self) -> usize {

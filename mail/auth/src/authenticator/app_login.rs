@@ -87,7 +87,7 @@ impl Authenticator {
     }
 
     /// Returns `None` if a database refuses the user. Without `facts`, any address is allowed.
-    async fn app_user(
+    pub(super) async fn app_user(
         &self,
         lookup: &Lookup,
         facts: Option<LoginContext>,

@@ -56,16 +56,7 @@ impl Authenticator {
         now: Instant,
     ) -> BoxFuture<'a, LoginVerdict> {
         Box::pin(async move {
-            let text = token.0.clone();
-            let named = self.resolve(move |users| {
-                users
-                    .passdbs
-                    .iter()
-                    .find_map(|passdb| passdb.driver.token_user(&text).transpose())
-                    .transpose()
-            });
-
-            match named.await {
+            match self.token_user(token).await {
                 Ok(Some(user)) => {
                     self.login_with(LoginNames { user: &user, acting_as: None }, mechanism, token, facts, now)
                         .await
@@ -74,6 +65,14 @@ impl Authenticator {
                 Err(Unavailable(why)) => self.conclude(LoginOutcome::TemporaryFailure(why), "", facts, now),
             }
         })
+    }
+
+    pub(super) async fn token_user(&self, token: &Password) -> Result<Option<String>, Unavailable> {
+        let text = token.0.clone();
+        self.resolve(move |users| {
+            users.passdbs.iter().find_map(|passdb| passdb.driver.token_user(&text).transpose()).transpose()
+        })
+        .await
     }
 
     pub(super) async fn login_with(
@@ -142,7 +141,7 @@ impl Authenticator {
         Some(lookup)
     }
 
-    async fn check(
+    pub(super) async fn check(
         &self,
         names: LoginNames<'_>,
         mechanism: Mechanism,

@@ -15,6 +15,7 @@ mod login;
 mod lookup_turns;
 mod recipient;
 mod spellings;
+pub mod standing;
 mod throttle;
 mod users;
 
@@ -338,6 +339,11 @@ impl Authenticator {
     pub fn is_local(&self, address: IpAddr) -> bool {
         address.to_canonical().is_loopback()
             || (self.plaintext == PlaintextPolicy::Trusted && self.is_trusted(address))
+    }
+
+    /// Whether the mechanism is configured.
+    pub fn has_mechanism(&self, mechanism: Mechanism) -> bool {
+        self.mechanisms.contains(&mechanism)
     }
 
     /// Enables logins with app passwords. Only the first call has an effect.

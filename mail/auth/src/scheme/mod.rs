@@ -149,6 +149,10 @@ impl std::fmt::Debug for StoredPassword {
 }
 
 impl StoredPassword {
+    pub(crate) fn digest(&self) -> [u8; 32] {
+        <sha2::Sha256 as sha2::Digest>::digest(&self.text).into()
+    }
+
     /// Parses `{SCHEME}hash`. Without a prefix, the scheme is `default`.
     pub fn parse(text: &str, default: Scheme) -> Result<Self, SchemeError> {
         if text.len() > HASH_BYTES_MAX {

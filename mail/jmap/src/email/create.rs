@@ -14,7 +14,6 @@ use super::get::is_message;
 use super::is_of_message;
 use super::set::{members_of, name_of, valid_flag};
 use crate::blob::message_blob;
-use crate::index::ThreadId;
 use crate::scope::Scope;
 use crate::standard::get::check_count;
 use crate::standard::set::{SetOutcome, check_settable};
@@ -137,10 +136,11 @@ impl Account {
         let size = wire.len();
         let header = wire[..header_len(&wire)].to_vec();
 
+        let received = filing.received.unwrap_or(self.host.now().unix_s());
         let message = NewMessage {
             body: self.host.spool(wire).await?,
             flags: filing.flags,
-            internal_date: filing.received,
+            internal_date: Some(received),
         };
         let mailbox = name_of(scope, filing.first)?;
         let append =
@@ -155,7 +155,8 @@ impl Account {
             self.copy_new(id, (filing.first, entry), &filing.others).await?;
         }
 
-        let thread = ThreadId::of(id, &header).to_string();
+        let rule = self.host.reader().map_err(|refused| Error::from(refused).partly_done())?.thread_rule;
+        let thread = rule.thread_of(id, received, &header).to_string();
         Ok(json!({ "id": id.to_string(), "blobId": message_blob(id), "threadId": thread, "size": size }))
     }
 

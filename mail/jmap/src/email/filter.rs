@@ -103,7 +103,8 @@ fn words(text: &str) -> Vec<String> {
     while !rest.is_empty() {
         let (word, after) = phrase(rest).unwrap_or_else(|| {
             let (word, after) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-            (word.to_owned(), after)
+            // Every word matches within longer ones, which is what a final star asks for.
+            (word.strip_suffix('*').filter(|stem| !stem.is_empty()).unwrap_or(word).to_owned(), after)
         });
         all.extend((!word.is_empty()).then_some(word));
         rest = after.trim_start();

@@ -34,7 +34,7 @@ const FORMS: [(&str, Form); 7] = [
     ("asURLs", Form::Urls),
 ];
 
-/// The fields of RFC 5322 and RFC 2369, with the one form that each has beside the raw one. Others have all forms.
+/// The fields of RFC 5322 and RFC 2369, with the one form that each has beside raw and text. Others have all forms.
 const DEFINED_FIELDS: [(&str, Form); 6] = [
     ("subject comments keywords", Form::Text),
     (
@@ -97,7 +97,7 @@ impl HeaderProperty {
         let lists = |names: &str| names.split(' ').any(|name| name.eq_ignore_ascii_case(field));
         let own = DEFINED_FIELDS.iter().find(|(names, _)| lists(names)).map(|(_, own)| *own);
         let ungrouped = if form == Form::GroupedAddresses { Form::Addresses } else { form };
-        let is_allowed = form == Form::Raw || own.is_none_or(|own| own == ungrouped);
+        let is_allowed = matches!(form, Form::Raw | Form::Text) || own.is_none_or(|own| own == ungrouped);
         (is_allowed && parts.next().is_none()).then(|| Self { field: field.to_owned(), form, is_all })
     }
 
@@ -187,7 +187,7 @@ fn groups(unfolded: &[u8]) -> Vec<AddressGroup> {
     groups
 }
 
-fn address(entry: &Address) -> EmailAddress {
+pub(crate) fn address(entry: &Address) -> EmailAddress {
     let name = entry.name.as_deref().map(|name| text(name).trim().to_owned()).filter(|name| !name.is_empty());
     let email = match entry.parts() {
         Some((local, domain)) if local.iter().any(|byte| b" \t\"(),:;<>@[\\]".contains(byte)) => {
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn a_defined_field_has_only_its_own_form() {
         for property in
-            ["header:From:asDate", "header:Received:asText", "header:", "header:X:all:asText", "header:X:as"]
+            ["header:From:asDate", "header:Received:asURLs", "header:", "header:X:all:asText", "header:X:as"]
         {
             assert!(HeaderProperty::parse(property).is_none(), "{property}");
         }

@@ -103,7 +103,7 @@ impl Account {
             outcome.create(self, creation_id, self.create_email(new).await)?;
         }
 
-        let destroy = self.distinct_ids(&arguments.destroy)?;
+        let destroy = self.without_repeats(&arguments.destroy);
         let update: BTreeMap<String, Object> =
             arguments.update.into_iter().map(|(id, patch)| (self.resolve(&id), patch)).collect();
         let (scope, emails) =

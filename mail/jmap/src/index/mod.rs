@@ -176,7 +176,7 @@ impl Index {
             let threads = self.thread_ids.learn(host, view.id, &batch)?;
             for (message, thread) in batch.into_iter().zip(threads) {
                 let id = message.message;
-                let thread = thread.unwrap_or_else(|| ThreadId::of(id, b""));
+                let thread = thread.unwrap_or_else(|| account::ThreadRule::default().thread_of(id, 0, b""));
                 let mut email = self.take(id).unwrap_or_else(|| Email::new(thread, message.wire_size));
                 email.place(Placement::of(view.id, &message));
                 self.put(id, email);

@@ -65,7 +65,7 @@ impl ThreadTable {
         for (at, header) in gaps.into_iter().zip(headers) {
             let id = messages[at].message;
             let thread = match header {
-                Ok(header) => ThreadId::of(id, &header),
+                Ok(header) => reader.thread_rule.thread_of(id, messages[at].internal_date, &header),
                 Err(error @ ReadError::Unavailable(_)) => return Err(error.into()),
                 Err(ReadError::Gone | ReadError::Failed(_)) => continue,
             };

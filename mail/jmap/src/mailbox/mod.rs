@@ -5,8 +5,8 @@ mod set;
 pub(crate) mod subscriptions;
 
 use account::snapshot::change_log::{Row, Subject, TreeNode};
-use model::MailboxId;
 use model::rights::Right;
+use model::{MailboxId, SpecialUse};
 use serde_json::{Value, json};
 
 use crate::index::{Contents, Index};
@@ -17,6 +17,7 @@ use crate::state::{Changed, ChangesArguments};
 use crate::{Account, Result};
 
 const COUNTS: [&str; 4] = ["totalEmails", "unreadEmails", "totalThreads", "unreadThreads"];
+const IMPORTANT: &str = "important";
 const SETTABLE: [&str; 5] = ["name", "parentId", "role", "sortOrder", "isSubscribed"];
 
 impl Account {
@@ -52,8 +53,33 @@ fn role_of(scope: &Scope, node: &TreeNode) -> Option<String> {
     if node.name.is_inbox() {
         return Some("inbox".to_owned());
     }
-    let role = node.role.filter(|_| scope.guest.is_none())?;
-    Some(role.as_str().trim_start_matches('\\').to_ascii_lowercase())
+    Some(match Role::of(node).filter(|_| scope.guest.is_none())? {
+        Role::Special(purpose) => purpose.as_str().trim_start_matches('\\').to_ascii_lowercase(),
+        Role::Important => IMPORTANT.to_owned(),
+    })
+}
+
+/// The role of a mailbox other than INBOX.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Special(SpecialUse),
+    /// Only JMAP has it, because earlier releases could not read another special use.
+    Important,
+}
+
+impl Role {
+    fn of(node: &TreeNode) -> Option<Self> {
+        node.role.map(Self::Special).or(node.is_important.then_some(Self::Important))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let special = SpecialUse::parse(&format!("\\{text}")).filter(|_| text == text.to_ascii_lowercase());
+        special.map(Self::Special).or((text == IMPORTANT).then_some(Self::Important))
+    }
+
+    fn special_use(self) -> Option<SpecialUse> {
+        if let Self::Special(purpose) = self { Some(purpose) } else { None }
+    }
 }
 
 /// Clients hide other mailboxes, so the user's own INBOX always counts.

@@ -8,11 +8,11 @@ use account::snapshot::change_log::TreeNode;
 use account::snapshot::metadata::MetadataKey;
 use account::{Change, Reply};
 use model::name::SEPARATOR;
-use model::{MailboxId, MailboxName, SpecialUse};
+use model::{MailboxId, MailboxName};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{SETTABLE, describe, is_subscribed};
+use super::{Role, SETTABLE, describe, is_subscribed};
 use crate::account::setting;
 use crate::scope::Scope;
 use crate::standard::set::{SetArguments, SetOutcome, check_settable, patched, unsent};
@@ -34,7 +34,7 @@ pub(crate) struct Arguments {
 /// What a client wants a mailbox to be.
 struct Wanted {
     name: MailboxName,
-    role: Option<SpecialUse>,
+    role: Option<Role>,
     sort_order: u32,
     is_subscribed: bool,
 }
@@ -57,7 +57,7 @@ impl Account {
         }
 
         let scope = self.scope()?;
-        let mut destroy = self.distinct_ids(&destroy)?;
+        let mut destroy = self.without_repeats(&destroy);
         let depth = |id: &str| Some(scope.node(mailbox_id(id)?)?.name.levels().count());
         destroy.sort_by_cached_key(|id| Reverse(depth(id)));
         for id in destroy {
@@ -79,7 +79,10 @@ impl Account {
             return Err(only_for_owner());
         }
 
-        let create = Change::Create { name: scope.request_name(&wanted.name)?, special_use: wanted.role };
+        let create = Change::Create {
+            name: scope.request_name(&wanted.name)?,
+            special_use: wanted.role.and_then(Role::special_use),
+        };
         let Reply::Created { mailbox } = self.change(&scope, create).await?.reply else {
             return Err(ErrorKind::ServerPartialFail.because("the new mailbox has no id"));
         };
@@ -88,6 +91,7 @@ impl Account {
         if wanted.is_subscribed {
             changes.push(Change::Subscribe { name: scope.request_name(&wanted.name)?, on: true });
         }
+        changes.extend((wanted.role == Some(Role::Important)).then(|| importance_change(Some(mailbox))));
         changes.extend((wanted.sort_order != 0).then(|| sort_order_change(mailbox, wanted.sort_order)));
         self.complete(&scope, changes).await?;
 
@@ -107,9 +111,15 @@ impl Account {
         let wanted = self.wanted(&scope, &new, Some(node))?;
 
         let mut settings = Vec::new();
-        if wanted.role != node.role.filter(|_| scope.guest.is_none()) {
-            let changes = vec![Annotation::SpecialUse(wanted.role)];
+        let role = Role::of(node).filter(|_| scope.guest.is_none());
+        let special_use = wanted.role.and_then(Role::special_use);
+        if special_use != role.and_then(Role::special_use) {
+            let changes = vec![Annotation::SpecialUse(special_use)];
             settings.push(Change::Annotate { mailbox: Some(wanted.name.clone()), changes });
+        }
+        let is_important = wanted.role == Some(Role::Important);
+        if is_important != (role == Some(Role::Important)) {
+            settings.push(importance_change(is_important.then_some(id)));
         }
         if wanted.sort_order != node.sort_order {
             settings.push(sort_order_change(id, wanted.sort_order));
@@ -200,16 +210,14 @@ impl Account {
             _ if name.is_inbox() => return Err(invalid_role("INBOX keeps its role")),
             None => None,
             Some(role) => {
-                let known =
-                    SpecialUse::parse(&format!("\\{role}")).filter(|_| role == role.to_ascii_lowercase());
-                Some(known.ok_or_else(|| invalid_role("no other mailbox can have this role"))?)
+                Some(Role::parse(role).ok_or_else(|| invalid_role("no other mailbox can have this role"))?)
             }
         };
-        if role.is_some() && role != present.and_then(|node| node.role) {
+        if role.is_some() && role != present.and_then(Role::of) {
             if present.is_some_and(|node| !node.exists) {
                 return Err(invalid_role("the mailbox only holds other mailboxes"));
             }
-            if scope.guest.is_none() && scope.nodes().any(|(_, node)| node.role == role) {
+            if scope.guest.is_none() && scope.nodes().any(|(_, node)| Role::of(node) == role) {
                 return Err(invalid_role("another mailbox has this role"));
             }
         }
@@ -283,6 +291,10 @@ fn rename(scope: &Scope, from: &MailboxName, to: &MailboxName) -> Result<Vec<Cha
 
 fn sort_order_change(mailbox: MailboxId, order: u32) -> Change {
     setting(MetadataKey::of_sort_order(mailbox), (order != 0).then(|| order.to_string().into_bytes()))
+}
+
+fn importance_change(mailbox: Option<MailboxId>) -> Change {
+    setting(MetadataKey::of_important_mailbox(), mailbox.map(|id| id.to_string().into_bytes()))
 }
 
 fn only_for_owner() -> Error {

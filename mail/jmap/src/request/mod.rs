@@ -15,9 +15,17 @@ use crate::standard::weight;
 use crate::{Call, CallOutcome, Charge, EmailCopy, Error, ErrorKind, Object, Result, session};
 pub use parse::{Problem, Request};
 
+pub const SUBMIT: &str = "EmailSubmission/set";
+
 /// The accounts that one user can reach, by id. An account that does not exist or is not shared is `accountNotFound`.
 #[async_trait]
 pub trait Accounts: Send + Sync {
+    /// The id of the user's own account.
+    fn own_id(&self) -> &str;
+
+    /// Some clients tell their user that such a message was sent. `error` is that of a method or of an object.
+    fn log_refused_submission(&self, error: &Value);
+
     async fn call(&self, account: &str, call: Call) -> Result<CallOutcome>;
 
     async fn download(&self, account: &str, blob: &str) -> Result<Option<Vec<u8>>>;
@@ -34,6 +42,14 @@ struct Invocation {
     name: String,
     arguments: Value,
     call_id: String,
+}
+
+impl Invocation {
+    /// The error of the method, or those of the objects that it has not created.
+    fn errors(&self) -> impl Iterator<Item = &Value> {
+        let not_created = self.arguments["notCreated"].as_object().into_iter().flat_map(Object::values);
+        not_created.chain((self.name == "error").then_some(&self.arguments))
+    }
 }
 
 struct Run<'a> {
@@ -62,6 +78,7 @@ impl Request {
             let mut run =
                 Run { accounts, created: self.created_ids.unwrap_or_default(), responses: Vec::new(), spent };
             for (name, arguments, call_id) in self.method_calls {
+                let first = run.responses.len();
                 let done = match session::has_method(&self.using, &name) {
                     true => run.call(&name, arguments, &call_id).await,
                     false => Err(ErrorKind::UnknownMethod
@@ -73,6 +90,10 @@ impl Request {
                         arguments: error.to_json(),
                         call_id,
                     });
+                }
+
+                if let Some(response) = run.responses.get(first).filter(|_| name == SUBMIT) {
+                    response.errors().for_each(|error| accounts.log_refused_submission(error));
                 }
             }
 
@@ -103,6 +124,11 @@ impl Run<'_> {
             return self.respond(name, arguments.into(), call_id);
         }
 
+        if name.starts_with("PushSubscription/") {
+            let outcome = self.call_owner(self.accounts.own_id(), name, arguments).await?;
+            return self.respond(name, outcome.response, call_id);
+        }
+
         let account = take_account(&mut arguments, "accountId")?;
         // The account in which an implied `Email/set` runs.
         let mut follows_in = account.clone();
@@ -125,7 +151,10 @@ impl Run<'_> {
 
     async fn call_owner(&self, account: &str, name: &str, arguments: Object) -> Result<CallOutcome> {
         self.accounts
-            .call(account, Call { name: name.to_owned(), arguments, created: self.created.clone() })
+            .call(
+                account,
+                Call { name: name.to_owned(), arguments, created: self.created.clone(), credential: None },
+            )
             .await
     }
 

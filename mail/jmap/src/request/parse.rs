@@ -58,7 +58,8 @@ impl Request {
         let request: Self =
             serde_json::from_value(value).map_err(|error| Problem::NotRequest(error.to_string()))?;
 
-        let offered = options.capabilities();
+        // Some clients name submission in every request, whether or not they can send.
+        let offered = [options.capabilities(), vec![crate::session::SUBMISSION]].concat();
         if let Some(unknown) = request.using.iter().find(|name| !offered.contains(&name.as_str())) {
             return Err(Problem::UnknownCapability(unknown.clone()));
         }

@@ -38,11 +38,15 @@ pub(crate) fn distinct_properties(mut names: Vec<String>) -> Result<Vec<String>>
 }
 
 impl Account {
-    /// Resolves creation ids, and drops repeated ids.
+    /// Like [`Self::without_repeats`], within the limit of a `/get`.
     pub(crate) fn distinct_ids(&self, ids: &[String]) -> Result<Vec<String>> {
-        check_count(ids.len())?;
+        check_count(ids.len()).map(|()| self.without_repeats(ids))
+    }
+
+    /// Resolves creation ids, and drops repeated ids.
+    pub(crate) fn without_repeats(&self, ids: &[String]) -> Vec<String> {
         let mut seen = HashSet::new();
-        Ok(ids.iter().map(|id| self.resolve(id)).filter(|id| seen.insert(id.clone())).collect())
+        ids.iter().map(|id| self.resolve(id)).filter(|id| seen.insert(id.clone())).collect()
     }
 }
 

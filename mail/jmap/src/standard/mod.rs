@@ -4,6 +4,7 @@ pub(crate) mod filter;
 pub(crate) mod get;
 pub(crate) mod query;
 pub(crate) mod set;
+pub(crate) mod small_query;
 
 use chrono::{DateTime, SecondsFormat};
 use model::{MailboxId, MessageId};

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::get::check_count;
 use super::object;
+use crate::limits::QUERY_IDS_MAX;
 use crate::{Account, Error, ErrorKind, Object, Result};
 
 #[derive(Default, Deserialize)]
@@ -19,8 +20,13 @@ pub(crate) struct SetArguments {
 }
 
 impl SetArguments {
+    /// Clients empty a mailbox by destroying the result of a query.
     pub(crate) fn check_count(&self) -> Result<()> {
-        check_count(self.create.len() + self.update.len() + self.destroy.len())
+        if self.destroy.len() > QUERY_IDS_MAX {
+            return Err(ErrorKind::RequestTooLarge
+                .because(format!("a call destroys at most {QUERY_IDS_MAX} objects")));
+        }
+        check_count(self.create.len() + self.update.len())
     }
 
     /// For a type whose state is a digest.
@@ -80,6 +86,16 @@ impl SetOutcome {
         }
         self.destroyed.push(id);
         Ok(())
+    }
+
+    pub(crate) fn has_refusals(&self) -> bool {
+        [&self.not_created, &self.not_updated, &self.not_destroyed].iter().any(|list| !list.is_empty())
+    }
+
+    /// Reports a property that the server has set.
+    pub(crate) fn amend(&mut self, id: &str, name: &str, value: Value) {
+        let created = self.created.values_mut().find(|created| created["id"] == id);
+        created.unwrap_or_else(|| self.updated.entry(id).or_insert(Value::Null))[name] = value;
     }
 
     pub(crate) fn into_response(self, old_state: String, new_state: String) -> Value {

@@ -246,6 +246,7 @@ impl Imap {
                 changed_since.is_some(),
                 condstore,
                 self.has_mode(super::Modes::UID_ONLY),
+                self.options.thread_rule,
             ),
             changed_since: changed_since.map(ClientModSeq::modseq),
             sets_seen,

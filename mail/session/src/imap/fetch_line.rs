@@ -35,6 +35,7 @@ struct Item {
     /// The section and byte range, if the item requests message bytes.
     octets: Option<(Section, Option<Partial>)>,
     fields: Fields,
+    thread_rule: account::ThreadRule,
 }
 
 impl Item {
@@ -60,6 +61,7 @@ impl FetchPlan {
         changed_since: bool,
         condstore: bool,
         uid_only: bool,
+        thread_rule: account::ThreadRule,
     ) -> Self {
         if uid && !uid_only && !items.contains(&FetchItem::Uid) {
             items.insert(0, FetchItem::Uid);
@@ -72,6 +74,7 @@ impl FetchPlan {
         let item = |requested: FetchItem| Item {
             octets: requested.octets(),
             fields: fields_of(&requested),
+            thread_rule,
             requested,
         };
         let items: Vec<Item> = items.into_iter().map(item).collect();
@@ -443,7 +446,8 @@ impl FetchLine {
             let octets = filter_header(section, header);
             self.write_literal(item, *partial, &octets);
         } else if let (FetchItem::ThreadId, Some(writer)) = (&item.requested, &mut self.writer) {
-            let id = ThreadId::of(self.message.view.message, header);
+            let view = &self.message.view;
+            let id = item.thread_rule.thread_of(view.message, view.internal_date, header);
             writer.thread_id(&mut self.text, Some(&id.to_string()));
         }
     }

@@ -123,6 +123,7 @@ pub struct Options {
     pub reads_only: bool,
     /// The ManageSieve URL to advertise, if users may run scripts on IMAP events (RFC 6785).
     pub sieve_url: Option<Arc<str>>,
+    pub thread_rule: account::ThreadRule,
     pub workarounds: Workarounds,
     pub run_long: effort::RunLong,
 }

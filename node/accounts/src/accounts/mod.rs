@@ -116,6 +116,8 @@ pub struct RegistryContext {
     pub metrics: Arc<Metrics>,
     pub takeovers: TakeOvers,
     pub revocations: Arc<observers::revocations::Revocations>,
+    /// `None` if push is off.
+    pub pushes: Option<Arc<observers::pushes::PushQueue>>,
     pub monitor: Arc<VolumeMonitor>,
     pub threads: Arc<IoPool>,
     pub directory: Arc<AccountDirectory>,

@@ -44,6 +44,8 @@ impl AllowedPaths {
             &peers.certificate,
             &peers.key,
             &peers.revoked,
+            &config.relay.ca,
+            &config.jmap.push.ca,
             &config.search.ca,
             &config.mail.objects.ca,
             &config.backup.ca,

@@ -61,7 +61,7 @@ impl Question {
 
     async fn put_to_peers(&self, context: &AdminContext) -> Result<Answer, AdminError> {
         let running = &context.running;
-        let request = Request::Ask(self.clone());
+        let request = Request::Ask(serde_json::json!(self));
         let peers = running.roster.peer_sites();
         let asked = peers
             .iter()

@@ -8,6 +8,7 @@ pub mod health;
 mod link_report;
 pub mod report;
 pub mod settings;
+mod setup_findings;
 pub mod tokens;
 pub mod verdict;
 

@@ -310,6 +310,7 @@ impl NodeContext {
             backups,
             unlinked,
             contents,
+            setup,
         ) = tokio::join!(
             self.user_database_failure(),
             self.monitoring.bucket.state(storage.bucket.as_ref(), self.config.node.id, PROBE_WAIT),
@@ -319,16 +320,10 @@ impl NodeContext {
             self.backup_findings(PROBE_WAIT),
             self.unlinked_voters(),
             self.content_digests(),
+            self.setup_findings(PROBE_WAIT),
         );
         findings.extend(backups);
-        findings.extend(self.settings.status().findings(&self.name));
-        for reason in self.config.ambiguous_periods() {
-            findings.push(HealthFinding::new(
-                HealthLevel::Degraded,
-                reason,
-                "Correct it on each node, and restart the node.",
-            ));
-        }
+        findings.extend(setup);
 
         let mut failure = self.can_commit().err().map(|why| why.to_string()).or(user_database);
         if let BucketState::Failed(why) = &bucket {

@@ -11,8 +11,8 @@ use sha2::{Digest, Sha256};
 use crate::settings::keys::{is_below, must_agree};
 
 /// Keys, or tables of keys, that all sites must share.
-const AT_ALL_SITES: &str =
-    "auth.default_realm retention acl.prefix acl.explicit_inbox acl.private_seen quirks.pop3_uidl_format";
+const AT_ALL_SITES: &str = "auth.default_realm retention acl.prefix acl.explicit_inbox acl.private_seen quirks.pop3_uidl_format \
+    mail.reply_markers_from";
 
 /// By key.
 pub type Digests = BTreeMap<String, String>;

@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{Member, PeerSite, RosterRefusal};
-use crate::admin::all_sites::Question;
 use crate::frontend::edge_protocol::{receive_up_to, send};
 use crate::settings::scripts::Scripts;
 
@@ -33,8 +32,8 @@ pub enum Request {
     Describe,
     /// A peer site gives its own addresses, because the old ones may no longer answer. The reply is empty.
     Announce { addresses: Vec<String> },
-    /// Needs the certificate of a peer site.
-    Ask(Question),
+    /// A question about sessions or activity, in the terms of the admin operations. Needs the certificate of a peer site.
+    Ask(serde_json::Value),
 }
 
 #[derive(Serialize, Deserialize)]

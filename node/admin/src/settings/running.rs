@@ -6,7 +6,6 @@ use parking_lot::Mutex;
 
 use super::history::History;
 use super::node_file::NodeFile;
-use crate::context::verdict::{HealthFinding, HealthLevel};
 
 pub struct RunningSettings {
     /// `None` for a node without the key of the site's CA.
@@ -30,33 +29,5 @@ pub struct SettingsStatus {
 impl RunningSettings {
     pub fn status(&self) -> SettingsStatus {
         self.status.lock().clone()
-    }
-}
-
-impl SettingsStatus {
-    pub(crate) fn findings(&self, node: &str) -> Vec<HealthFinding> {
-        let mut findings = Vec::new();
-        let mut add =
-            |reason, next_step| findings.push(HealthFinding::new(HealthLevel::Degraded, reason, next_step));
-
-        if let Some(why) = &self.failure {
-            add(
-                format!("node {node} cannot take the site's settings: {why}"),
-                "Remove the cause, or run `roost config rollback`.",
-            );
-        }
-        if !self.conflicts.is_empty() {
-            add(
-                format!("the file of node {node} overrides the site's {}", self.conflicts.join(", ")),
-                "Set it with `roost config apply`, or remove it from that file and reload the node.",
-            );
-        }
-        if self.version > 0 && !self.needs_restart.is_empty() {
-            add(
-                format!("node {node} needs a restart for {}", self.needs_restart.join(", ")),
-                "Run `roost cluster restart`.",
-            );
-        }
-        findings
     }
 }

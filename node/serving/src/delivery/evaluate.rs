@@ -20,6 +20,7 @@ use store::spool::Spooled;
 
 use super::global_scripts::{GlobalScript, GlobalScripts};
 use super::progress::{HistoryClaims, StepKeys};
+use crate::relay::outgoing::REDIRECT_FIELD;
 
 /// Size of one read from the spool.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -31,8 +32,6 @@ const MESSAGE_BYTES_MAX: usize = 8 << 20;
 const COMPILED_BYTES_MAX: usize = 16 << 20;
 /// Maximum memory for the regular expressions of the cached scripts.
 const REGEX_BYTES_MAX: usize = 256 << 20;
-/// Header field added to a redirected message. It names the redirecting user, for loop detection.
-pub(super) const REDIRECT_FIELD: &str = "X-Sieve-Redirected-From";
 
 /// Cache of compiled scripts, keyed by source text and by whether they are the operator's.
 #[derive(Default)]

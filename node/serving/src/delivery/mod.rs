@@ -19,13 +19,11 @@ pub mod global_scripts;
 mod hook;
 mod imap_events;
 pub(crate) mod log_limit;
-pub(crate) mod outgoing;
 pub(crate) mod progress;
 mod report;
 pub mod rules;
 pub mod run_scripts;
 mod shared_mailbox;
-pub(crate) mod submission;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -49,15 +47,15 @@ use crate::accounts::Account;
 use crate::accounts::sieve_lock::EvaluationGuard;
 use crate::integrations::dicts::Dicts;
 use crate::integrations::programs::Programs;
+use crate::relay::outgoing::{Outgoing, REDIRECT_FIELD};
+use crate::relay::{Letter, Relay, SendError};
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use edit_header::EditedCopies;
-use evaluate::{REDIRECT_FIELD, ScriptCache, ScriptStep, ScriptWarning, SieveEvaluation};
+use evaluate::{ScriptCache, ScriptStep, ScriptWarning, SieveEvaluation};
 use log_limit::SieveLogLimiter;
-use outgoing::Outgoing;
 use progress::{HistoryClaims, StepKeys, done, forgotten};
 use rules::DeliveryRules;
-use submission::{Submission, SubmissionError};
 
 pub use report::DeliveryReport;
 pub(crate) use shared_mailbox::OtherAccounts;
@@ -80,7 +78,7 @@ pub struct Filter {
     imap_events: Semaphore,
     compiled: Arc<ScriptCache>,
     rules: parking_lot::RwLock<Arc<DeliveryRules>>,
-    submission: Option<Submission>,
+    pub relay: Option<Relay>,
     log_limiter: SieveLogLimiter,
     delimiter: Arc<str>,
     lmtp: config::Lmtp,
@@ -211,7 +209,7 @@ impl Filter {
             imap_events: Semaphore::new(IMAP_EVENTS_MAX),
             compiled: Arc::default(),
             rules: Arc::new(DeliveryRules::read(config, fs)?).into(),
-            submission: config.sieve.submission.as_ref().map(|to| Submission::new(to)),
+            relay: None,
             log_limiter: SieveLogLimiter::default(),
             delimiter: config.mail.recipient_delimiter.as_str().into(),
             names,
@@ -432,9 +430,9 @@ impl Filter {
             arrival.report.action("discard");
         }
 
-        let stays = match &self.submission {
+        let stays = match &self.relay {
             _ if redirects.is_empty() => None,
-            None => Some("cannot redirect: [sieve] has no submission"),
+            None => Some("cannot redirect: [sieve] has no submission, and [relay] has no MTA"),
             Some(_) if was_sent_on => {
                 Some("redirect loop: this message was redirected before, and it came back")
             }
@@ -447,10 +445,10 @@ impl Filter {
             keep(&mut stores);
         }
 
-        if self.submission.is_none() && !generated.is_empty() {
+        if self.relay.is_none() && !generated.is_empty() {
             self.warn_active_script(
                 arrival,
-                "cannot send auto-replies or notifications: [sieve] has no submission",
+                "cannot send auto-replies or notifications: [sieve] has no submission, and [relay] has no MTA",
             );
             generated.clear();
         }
@@ -541,7 +539,7 @@ impl Filter {
         stores: &[Store],
         redirects: &[RedirectTarget],
     ) -> Result<Option<SieveHistoryKey>, DeliveryError> {
-        let Some(submission) = &self.submission else { return Ok(None) };
+        let Some(relay) = &self.relay else { return Ok(None) };
         let Some(message) = arrival.append.messages.first() else { return Ok(None) };
 
         let mut stays = false;
@@ -554,13 +552,13 @@ impl Filter {
             }
 
             let body = self.with_header_to_send(arrival, &message.body, header.as_ref()).await?;
-            let outgoing = Outgoing::redirected(&self.threads, &arrival.account.user, &body);
+            let message = Outgoing::redirected(&self.threads, &arrival.account.user, &body);
             // A bounce keeps its null sender, or it could start a loop.
             let Envelope { sender, recipient, .. } = arrival.envelope;
             let sender =
                 if self.config.redirect_from_recipient && !sender.is_empty() { recipient } else { sender };
 
-            match submission.send(sender, &[to], outgoing, until).await {
+            match relay.send(Letter { sender, recipients: &[to], message, client: None }, until).await {
                 Ok(()) => {
                     arrival.report.action(format!("redirect {to}"));
                     if index + 1 < redirects.len() {
@@ -569,7 +567,12 @@ impl Filter {
                         last = Some(step);
                     }
                 }
-                Err(SubmissionError::Never(why) | SubmissionError::NoRecipient { reply: why, .. }) => {
+                Err(
+                    why @ (SendError::Never(_)
+                    | SendError::NoRecipient { .. }
+                    | SendError::TooLarge { .. }
+                    | SendError::TooManyRecipients { .. }),
+                ) => {
                     arrival.check_fallback()?;
                     stays = true;
                     self.warn_active_script(
@@ -577,7 +580,7 @@ impl Filter {
                         &format!("a message could not be redirected to {to}, and is in INBOX: {why}"),
                     );
                 }
-                Err(SubmissionError::Later(why) | SubmissionError::Unknown(why)) => {
+                Err(SendError::Unavailable(why) | SendError::Later(why) | SendError::Unknown(why)) => {
                     tracing::warn!(
                         user = arrival.account.user,
                         to,
@@ -604,7 +607,7 @@ impl Filter {
         letters: Vec<GeneratedMail>,
     ) -> Vec<SieveHistoryEntry> {
         let mut unanswered = Vec::new();
-        let Some(submission) = &self.submission else { return unanswered };
+        let Some(relay) = &self.relay else { return unanswered };
 
         let until = time::now() + AUTO_REPLIES_TIMEOUT;
         for GeneratedMail { to, message, remembered } in letters {
@@ -613,24 +616,21 @@ impl Filter {
             } else {
                 ""
             };
-            match submission.send(sender, &[&to], Outgoing::generated(&self.threads, message), until).await {
+            let message = Outgoing::generated(&self.threads, message);
+            match relay.send(Letter { sender, recipients: &[&to], message, client: None }, until).await {
                 Ok(()) => {
                     let action = if remembered.is_some() { "vacation" } else { "notify" };
                     arrival.report.action(format!("{action} {to}"));
                 }
-                Err(
-                    SubmissionError::Later(why)
-                    | SubmissionError::Never(why)
-                    | SubmissionError::NoRecipient { reply: why, .. },
-                ) => {
-                    self.warn_active_script(arrival, &format!("a message to {to} could not be sent: {why}"));
-                    unanswered.extend(remembered.map(|answer| forgotten(answer.key.0)));
-                }
-                Err(SubmissionError::Unknown(why)) => {
+                Err(SendError::Unknown(why)) => {
                     self.warn_active_script(
                         arrival,
                         &format!("a message to {to} may not have been sent: {why}"),
                     );
+                }
+                Err(why) => {
+                    self.warn_active_script(arrival, &format!("a message to {to} could not be sent: {why}"));
+                    unanswered.extend(remembered.map(|answer| forgotten(answer.key.0)));
                 }
             }
         }

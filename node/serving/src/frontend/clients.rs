@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use auth::LoginContext;
+use futures::FutureExt as _;
 use futures::future::Either;
 use session::{CloseReason, Connection, SessionActivity};
 use tokio::task::JoinHandle;
@@ -11,7 +12,7 @@ use super::backend::Backend;
 use super::connection::ClientConnection;
 use super::jmap::{JmapClient, JmapService};
 use super::lease_loss::ConnectionLease;
-use super::listener::{self, BoundListener, ClientHandler, ListenerContext, Protocol, connection};
+use super::listener::{self, BoundListener, ClientHandler, Engine, ListenerContext, Protocol, connection};
 use super::protocols::SessionAdmitter;
 use super::resume::{ResumeContext, ResumedSession};
 use super::stream::Stream;
@@ -83,9 +84,15 @@ impl ClientHandler for Frontend {
         registration: SessionRegistration,
         protocol: &Protocol,
     ) -> impl Future<Output = CloseReason> + Send {
-        let Some(begin) = &protocol.begin else {
-            let client = JmapClient { facts: client, registration, mechanisms: None };
-            return Either::Left(Box::pin(self.jmap.serve(stream, client, &self.listeners)));
+        let begin = match &protocol.engine {
+            Engine::Session(begin) => begin,
+            Engine::Jmap => {
+                let client = JmapClient { facts: client, registration, mechanisms: None };
+                return Either::Left(self.jmap.serve(stream, client, &self.listeners).boxed());
+            }
+            Engine::Submission => {
+                return Either::Left(self.serve_submission(stream, client, registration).boxed());
+            }
         };
 
         let connection = connection(&self.listeners, client.remote, client.tls);

@@ -25,6 +25,7 @@ use super::jmap::JmapClient;
 use super::listener::{connection, log_end};
 use super::resume::ResumedSession;
 use super::stream::Stream;
+use super::submission;
 
 /// The session, and its owner if that is another node.
 type OpenedSession = (Box<dyn Session>, Option<Box<ProxyUpstream>>);
@@ -42,6 +43,11 @@ impl Frontend {
             }
 
             match request {
+                EdgeRequest::Login(client, credentials) if client.protocol == submission::PROTOCOL => {
+                    let EdgeClient { remote, peer, forwarder, tls, .. } = client;
+                    let facts = LoginContext { service: submission::PROTOCOL, remote, peer, forwarder, tls };
+                    Box::pin(self.serve_edge_submission(stream, facts, credentials)).await
+                }
                 EdgeRequest::Login(client, credentials) => {
                     self.serve_edge_client(stream, client, credentials).await
                 }
@@ -51,7 +57,8 @@ impl Frontend {
                 EdgeRequest::Status { .. }
                 | EdgeRequest::Sessions
                 | EdgeRequest::SaslResponse(_)
-                | EdgeRequest::Open { .. } => {
+                | EdgeRequest::Open { .. }
+                | EdgeRequest::OpenSubmission { .. } => {
                     Err(io::Error::other("a session did not start with credentials"))
                 }
             }
@@ -79,10 +86,9 @@ impl Frontend {
         let facts = LoginContext { service: "jmap", remote, peer, forwarder, tls };
         send(&mut stream, &LoginReply::Opened).await?;
 
-        listeners.open.fetch_add(1, Ordering::AcqRel);
+        let _counted = listeners.count_open();
         let served = self.jmap.serve(stream, JmapClient { facts, registration, mechanisms }, listeners);
         async { log_end(&served.await, remote) }.instrument(span).await;
-        listeners.open.fetch_sub(1, Ordering::AcqRel);
         Ok(())
     }
 
@@ -123,7 +129,7 @@ impl Frontend {
                 Err(failed) => return send(&mut stream, &LoginReply::Failed(failed)).await,
             };
 
-        listeners.open.fetch_add(1, Ordering::AcqRel);
+        let _counted = listeners.count_open();
         let conversation = Box::new(self.connect(
             stream,
             service,
@@ -132,7 +138,6 @@ impl Frontend {
             connection,
         ));
         async { log_end(&conversation.run(upstream).await, remote) }.instrument(span).await;
-        listeners.open.fetch_sub(1, Ordering::AcqRel);
         Ok(())
     }
 

@@ -35,6 +35,10 @@ pub enum EdgeRequest {
     Open {
         tag: Option<String>,
     },
+    /// Like `Open`, for submission, with the argument of the client's EHLO.
+    OpenSubmission {
+        host_name: String,
+    },
     /// The rest of the connection is a series of sessions, in the frames of `edge_connection`. It has no reply.
     Sessions,
     /// After `Opened`, the session is a client's HTTP connection. Each of its requests carries credentials.
@@ -90,6 +94,8 @@ pub struct NodeOffer {
     /// Whether the node knows [`INPUT_ENDED`].
     #[serde(default)]
     pub knows_input_ended: bool,
+    #[serde(default)]
+    pub submission: crate::relay::Offers,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -39,12 +39,19 @@ pub type SessionFactory = Arc<dyn Fn(Connection) -> Box<dyn Session> + Send + Sy
 /// One protocol as this node serves it.
 #[derive(Clone)]
 pub struct Protocol {
-    /// The name in metrics and logs: `imap`, `pop3`, `lmtp`, `managesieve` or `jmap`.
+    /// The name in metrics and logs: `imap`, `pop3`, `lmtp`, `managesieve`, `jmap` or `smtp`.
     pub name: &'static str,
     /// TLS from the first byte.
     pub implicit_tls: bool,
-    /// `None` for JMAP, which runs on HTTP instead of a session.
-    pub begin: Option<SessionFactory>,
+    pub engine: Engine,
+}
+
+/// What runs a protocol.
+#[derive(Clone)]
+pub enum Engine {
+    Session(SessionFactory),
+    Jmap,
+    Submission,
 }
 
 /// State shared by all listeners.
@@ -61,6 +68,8 @@ pub struct ListenerContext {
     pub unauthenticated_max: usize,
     pub open: AtomicUsize,
     pub login_timeout: Duration,
+    pub login_failures_max: u32,
+    pub message_bytes_max: u64,
     pub output_stall: Duration,
     pub stopping: watch::Receiver<bool>,
     pub metrics: Arc<Metrics>,
@@ -102,11 +111,27 @@ impl ListenerContext {
             unauthenticated_max: config.limits.connections_unauthenticated as usize,
             open: AtomicUsize::new(0),
             login_timeout: config.limits.login_timeout,
+            login_failures_max: config.limits.login_attempts,
+            message_bytes_max: config.limits.message_size.0,
             output_stall: config.limits.output_stall,
             stopping,
             metrics,
             run: crate::time::unix_s() as u32,
         }
+    }
+
+    /// Counts a client of an edge among the open connections, until the result is dropped.
+    pub(super) fn count_open(&self) -> CountedConnection<'_> {
+        self.open.fetch_add(1, Ordering::AcqRel);
+        CountedConnection(&self.open)
+    }
+}
+
+pub(super) struct CountedConnection<'a>(&'a AtomicUsize);
+
+impl Drop for CountedConnection<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -336,7 +361,7 @@ fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
         "imap" => format!("* BYE [UNAVAILABLE] {why}\r\n"),
         "pop3" => format!("-ERR [SYS/TEMP] {why}\r\n"),
         "jmap" => "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n".to_owned(),
-        "lmtp" => format!("421 4.3.2 {why}\r\n"),
+        "lmtp" | "smtp" => format!("421 4.3.2 {why}\r\n"),
         _ => format!("BYE (TRYLATER) \"{why}\"\r\n"),
     };
     // One line fits in a new socket's buffer. Ignore errors, because the client may be gone.

@@ -24,5 +24,6 @@ mod shared_call;
 mod shared_delivery;
 pub mod shared_mailbox;
 pub mod stream;
+pub mod submission;
 mod switch;
 pub mod tls;

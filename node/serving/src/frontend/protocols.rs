@@ -15,19 +15,20 @@ use session::managesieve::{self, ManageSieve};
 use session::pop3::{self, Pop3};
 use session::{Connection, LoggedIn, PendingLogin, Session, Timeouts};
 
-use crate::frontend::listener::{Protocol as Served, SessionFactory};
+use crate::frontend::listener::{Engine, Protocol as Served, SessionFactory};
 use crate::time;
 
 /// The protocol of a `[listen]` key.
 pub fn protocol(key: &'static str, config: &Config, standby: &Arc<Standby>) -> Served {
-    let (name, begin) = match key {
-        "imap" | "imaps" => ("imap", Some(imap(config, standby))),
-        "pop3" | "pop3s" => ("pop3", Some(pop3(config))),
-        "managesieve" => ("managesieve", Some(managesieve(config))),
-        "jmap" | "jmaps" => ("jmap", None),
-        _ => ("lmtp", Some(lmtp(config))),
+    let (name, engine) = match key {
+        "imap" | "imaps" => ("imap", Engine::Session(imap(config, standby))),
+        "pop3" | "pop3s" => ("pop3", Engine::Session(pop3(config))),
+        "managesieve" => ("managesieve", Engine::Session(managesieve(config))),
+        "jmap" | "jmaps" => ("jmap", Engine::Jmap),
+        "submission" | "submissions" => (super::submission::PROTOCOL, Engine::Submission),
+        _ => ("lmtp", Engine::Session(lmtp(config))),
     };
-    Served { name, implicit_tls: matches!(key, "imaps" | "pop3s" | "jmaps"), begin }
+    Served { name, implicit_tls: matches!(key, "imaps" | "pop3s" | "jmaps" | "submissions"), engine }
 }
 
 /// Creates sessions for clients that have already authenticated, or were already being served, at another
@@ -149,8 +150,13 @@ fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
             lsub_flags: config.quirks.imap_workarounds.contains(&ImapWorkaround::TbLsubFlags),
         },
         sieve_url: config.sieve.imap_url.as_deref().map(Arc::from),
+        thread_rule: thread_rule(config),
     };
     ImapOptions { all, standby: Arc::clone(standby) }
+}
+
+pub fn thread_rule(config: &Config) -> account::ThreadRule {
+    account::ThreadRule { all_markers_from_s: config.mail.reply_markers_from.map(config::Day::unix_s) }
 }
 
 /// How mailbox names are represented in IMAP, for clients and between nodes.

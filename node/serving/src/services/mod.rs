@@ -63,6 +63,9 @@ pub struct Services {
     /// A reload replaces them.
     pub quotas: parking_lot::RwLock<Quotas>,
     pub revocations: Arc<crate::accounts::observers::revocations::Revocations>,
+    pub pushes: Arc<crate::accounts::observers::pushes::PushQueue>,
+    /// For the mail of clients.
+    pub relay: Option<Arc<crate::relay::Relay>>,
     pub dicts: Dicts,
     pub events: Arc<crate::integrations::events::EventQueue>,
     pub last_login: Option<LastLogin>,

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use config::Purpose;
 use nfs_compat::probe::{Mount, ProbeStep, Report, TwoNodeProbe};
 use nfs_compat::{DiskFs, Fs};
 use rand::RngExt as _;
@@ -67,6 +68,8 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
         ));
     }
 
+    report_missing_roles(&config, &mut report);
+
     let mut late = None;
     if let Some(token) = &args.with {
         check_token(token)?;
@@ -91,6 +94,24 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
         print_line(format_args!("sandbox: {} ({whose})", sandbox.description()));
     }
     Ok(if is_fit { Exit::Ok } else { Exit::Error(ErrorKind::CheckFailed) })
+}
+
+fn report_missing_roles(config: &config::Config, report: &mut Report) {
+    let is_created = |purpose: &Purpose| {
+        config.mail.mailbox.iter().any(|mailbox| mailbox.create && mailbox.special_use == Some(*purpose))
+    };
+    let needed = [Purpose::Drafts, Purpose::Sent, Purpose::Trash, Purpose::Junk];
+    let missing: Vec<&str> =
+        needed.into_iter().filter(|purpose| !is_created(purpose)).map(Purpose::name).collect();
+
+    if config.is_full_node() && config.uses_jmap() && !missing.is_empty() {
+        report.add(nfs_compat::probe::Finding::new(
+            nfs_compat::probe::Severity::Warn,
+            "jmap-mailboxes",
+            format!("new accounts get no mailbox for {}, which JMAP applications need", missing.join(", ")),
+            "add a [[mail.mailbox]] with special_use and create = true for each",
+        ));
+    }
 }
 
 /// A service manager can deny a node what this process may do.

@@ -47,6 +47,7 @@ pub(super) struct Layout {
     pub(super) api_token: String,
     /// The first one invites the others.
     pub(super) nodes: Vec<NodeLayout>,
+    pub(super) mta: SocketAddr,
     directory: PathBuf,
     run_as: Option<RunAs>,
     _ports: Ports,
@@ -89,6 +90,7 @@ impl Layout {
             accounts,
             api_token: password(),
             nodes,
+            mta: ports.reserve(11025)?,
             directory: directory.to_owned(),
             run_as,
             _ports: ports,
@@ -175,6 +177,7 @@ impl Layout {
                 set(&mut token, key, value);
             }
             set(&mut table, "api.tokens", vec![token]);
+            set(&mut table, "relay.to", vec![self.mta.to_string()]);
             set(&mut table, "auth.mechanisms", vec!["PLAIN", "LOGIN", "SCRAM-SHA-256"]);
         }
         Ok(format!("# Written by roost demo.\n\n{table}"))

@@ -9,6 +9,7 @@
 
 mod layout;
 mod mail;
+mod mta;
 mod node;
 mod ports;
 
@@ -101,6 +102,10 @@ async fn demo(directory: &Directory, json: bool) -> Result<Exit, AdminError> {
 /// Starts the nodes and waits until they are ready.
 async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), AdminError> {
     let layout = Layout::write(&directory.path)?;
+    let lmtp = layout.nodes.iter().filter_map(|node| node.lmtp).collect();
+    mta::start(layout.mta, lmtp)
+        .map_err(|error| AdminError::new(ErrorKind::CannotCreate, format!("{error:#}")))?;
+
     let mut nodes = Vec::new();
     start_nodes(&layout, &mut nodes).await?;
     Ok((layout, nodes))

@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::Args;
 use clap::builder::ArgPredicate;
 use config::{Config, NodeRole};
-use nfs_compat::DiskFs;
+use nfs_compat::{DiskFs, Fs as _};
 use rpc::pki::{self, CertificateAndKey};
 use serde_json::json;
 use toml::Table;
@@ -30,6 +30,12 @@ const LISTENERS: [(&str, &str); 4] = [
     ("listen.managesieve", "127.0.0.1:4190"),
     ("listen.admin_http", "127.0.0.1:1080"),
 ];
+
+/// JMAP applications find these by their role, and do not create them.
+const MAILBOXES: [&str; 5] = ["Archive", "Drafts", "Junk", "Sent", "Trash"];
+/// These would change the names and the thread ids of existing mail.
+const FOR_NEW_TREES: [(&str, &str); 2] =
+    [("mail.name_escape", "\\"), ("mail.reply_markers_from", "1970-01-01")];
 
 /// Set up the first node of a new site, which can then invite others
 ///
@@ -76,6 +82,11 @@ pub(crate) fn run(args: &InitArgs, globals: &Globals) -> Result<Exit, AdminError
         draft.set_passwd_file("users".to_owned());
     }
 
+    draft.set("mail.mailbox", MAILBOXES.map(special_mailbox).to_vec());
+    if has_no_older_mail(&draft.load()?.mail.root, &file) {
+        FOR_NEW_TREES.into_iter().for_each(|(key, value)| draft.set(key, value));
+    }
+
     let config = draft.load()?;
     create(&mut draft, &config, &args.address, None)?;
 
@@ -89,6 +100,25 @@ pub(crate) fn run(args: &InitArgs, globals: &Globals) -> Result<Exit, AdminError
         )
     });
     Ok(Exit::Ok)
+}
+
+fn special_mailbox(name: &str) -> Table {
+    let mut mailbox = Table::new();
+    set(&mut mailbox, "name", name);
+    set(&mut mailbox, "special_use", name.to_ascii_lowercase());
+    set(&mut mailbox, "create", true);
+    mailbox
+}
+
+/// Whether the tree is empty, or an earlier run has found it so.
+fn has_no_older_mail(root: &Path, config_file: &Path) -> bool {
+    let is_no_home = |name: &str| name.starts_with('.') || name == "lost+found";
+    let is_empty = match DiskFs::new().read_dir(root) {
+        Ok(entries) => entries.iter().all(|entry| is_no_home(&entry.name.to_string_lossy())),
+        Err(error) => error.is_not_found(),
+    };
+    let earlier = crate::server::load_config(config_file);
+    is_empty || earlier.is_ok_and(|earlier| earlier.mail.root == root && earlier.mail.name_escape.is_some())
 }
 
 /// Writes the first node's files. With `scripts`, the site begins with one copy of its settings.

@@ -1,7 +1,7 @@
 //! Decides who may use `listen.admin_http`.
 //!
 //! The API always needs one of `api.tokens`. The other routes accept those and `metrics.token`, and need none on
-//! loopback unless `metrics.token` is set.
+//! loopback unless `metrics.token` is set or a proxy has forwarded the request.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,6 +20,15 @@ use crate::frontend::key_files::KeyFiles;
 use crate::server::search_options::secret;
 
 const TOKEN_BYTES_MIN: usize = 8;
+/// A request with one of these has passed a proxy, so it may come from any host.
+const FORWARDING_FIELDS: [&str; 6] =
+    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
+pub(super) const WRONG_TOKEN: &str = "the token is missing or wrong";
+
+/// `token` is the name of a valid token.
+pub(super) fn log_refusal(remote: SocketAddr, token: Option<&str>, why: &str) {
+    tracing::info!(token, why, remote = %remote.ip().to_canonical(), "HTTP request refused");
+}
 
 /// Reads and checks the configured tokens.
 pub fn load_tokens(config: &Config, keys: &KeyFiles) -> Result<Tokens> {
@@ -77,14 +86,17 @@ async fn authorize(
         .or_else(|| Some(login.as_ref()?.split_once(':')?.1))
         .unwrap_or_default();
 
-    let is_allowed = tokens
-        .metrics
-        .as_ref()
-        .map_or(remote.ip().to_canonical().is_loopback(), |token| is_same(token, given));
+    let is_forwarded = FORWARDING_FIELDS.iter().any(|name| request.headers().contains_key(*name));
+    let is_local = remote.ip().to_canonical().is_loopback() && !is_forwarded;
+    let is_allowed = tokens.metrics.as_ref().map_or(is_local, |token| is_same(token, given));
     if is_allowed || tokens.client(given).is_some() {
         return next.run(request).await;
     }
 
+    // A browser first asks without a token.
+    if !given.is_empty() {
+        log_refusal(remote, None, WRONG_TOKEN);
+    }
     (
         StatusCode::UNAUTHORIZED,
         [(header::WWW_AUTHENTICATE, "Basic realm=\"Roost\"")],

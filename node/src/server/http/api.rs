@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::access::credentials;
+use super::access::{WRONG_TOKEN, credentials, log_refusal};
 use super::parameters::Arguments;
 use super::route::{ApiCall, ApiRoute};
 use super::routes::ROUTES;
@@ -51,6 +51,11 @@ fn invalid(why: impl std::fmt::Display) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, why.to_string())
 }
 
+fn forbidden(remote: SocketAddr, client: &ApiClient, why: String) -> ApiError {
+    log_refusal(remote, Some(&client.name), &why);
+    ApiError(StatusCode::FORBIDDEN, why)
+}
+
 pub(super) fn routes(startup: Startup, tokens: Arc<Tokens>) -> Router {
     let mut router = Router::new().route("/openapi.json", get(async || Json(super::openapi::description())));
     for route in ROUTES.iter() {
@@ -75,14 +80,20 @@ pub(super) fn routes(startup: Startup, tokens: Arc<Tokens>) -> Router {
         .with_state(startup)
 }
 
-async fn authorize(State(tokens): State<Arc<Tokens>>, mut request: Request, next: Next) -> Response {
+async fn authorize(
+    State(tokens): State<Arc<Tokens>>,
+    ConnectInfo(remote): ConnectInfo<SocketAddr>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let Some(client) = credentials(request.headers(), "Bearer").and_then(|given| tokens.client(given)) else {
+        log_refusal(remote, None, WRONG_TOKEN);
         let error =
             ApiError(StatusCode::UNAUTHORIZED, "send one of api.tokens as Authorization: Bearer".to_owned());
         return ([(header::WWW_AUTHENTICATE, "Bearer")], error).into_response();
     };
     if client.scope == ApiScope::Read && ![Method::GET, Method::HEAD].contains(request.method()) {
-        return ApiError(StatusCode::FORBIDDEN, "this token may only read".to_owned()).into_response();
+        return forbidden(remote, &client, "this token may only read".to_owned()).into_response();
     }
     request.extensions_mut().insert(client);
     ([(header::CACHE_CONTROL, "no-store")], next.run(request).await).into_response()
@@ -97,7 +108,7 @@ async fn handle(
 ) -> Result<Json<Value>, ApiError> {
     if client.scope != ApiScope::Admin && !route.endpoint.scopes.contains(&client.scope) {
         let why = format!("a token of the scope {} may not do this", client.scope.name());
-        return Err(ApiError(StatusCode::FORBIDDEN, why));
+        return Err(forbidden(remote, &client, why));
     }
 
     let arguments = read_arguments(route, request).await?;

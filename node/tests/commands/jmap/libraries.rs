@@ -1,5 +1,6 @@
 //! Three client libraries read, search, file and send mail, through Debian's Postfix.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -15,7 +16,7 @@ use crate::fixtures::pair::addresses;
 
 const TOKEN_KEY: [u8; 32] = [7; 32];
 
-fn installed(name: &str) -> PathBuf {
+pub(super) fn installed(name: &str) -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(name)
 }
 
@@ -23,13 +24,13 @@ fn script(name: &str) -> String {
     format!("{}/tests/commands/jmap/clients/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Runs a client, which gets the addresses for HTTP and HTTPS, a token of Ada, and the node's certificate.
-fn use_library(library: &str, client: &mut Command) {
-    if !installed(library).exists() || !Postfix::can_start() {
-        return testkit::skip_unsupported("the library or Postfix is missing; the soak installs them");
+/// Runs a client, which gets the node and its address for HTTPS. It must read and file "Tables", and send "Thanks".
+pub(super) fn check_client(package: &str, sections: &str, client: impl FnOnce(&Server, SocketAddr)) {
+    if !installed(package).exists() || !Postfix::can_start() {
+        return testkit::skip_unsupported("the client or Postfix is missing; the soak installs them");
     }
     let [smtp, https] = addresses();
-    let mut server = Server::start_adding(&format!("[jmap]\nsubmission = \"{smtp}\"\n"));
+    let mut server = Server::start_adding(&format!("[jmap]\nsubmission = \"{smtp}\"\n{sections}"));
     let node = &mut server.node;
     let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     node.write("tls.pem", &certified.cert.pem());
@@ -45,21 +46,30 @@ fn use_library(library: &str, client: &mut Command) {
     node.save(ADA, "INBOX", WITH_ATTACHMENT);
     node.save(ADA, "INBOX", "Subject: other\n\nx\n");
 
-    let token = jsonwebtoken::encode(
-        &Header::default(),
-        &json!({ "email": ADA, "exp": u32::MAX }),
-        &EncodingKey::from_secret(&TOKEN_KEY),
-    );
-    client
-        .args([server.address.to_string(), https.to_string(), token.unwrap()])
-        .env("REQUESTS_CA_BUNDLE", node.path("tls.pem"));
-    CliOutput::from(client.env("NO_PROXY", "127.0.0.1").env("no_proxy", "127.0.0.1").output().unwrap()).ok();
+    client(&server, https);
 
+    let node = &server.node;
     assert_eq!(
         node.roost(&["search", ADA, "mailbox", "Filed", "subject", "Tables", "seen"]).ok().lines().count(),
         1
     );
     eventually("Postfix delivers", || (node.inbox_subjects(GRACE) == ["Thanks"]).then_some(()));
+}
+
+/// Runs a program, which gets the addresses for HTTP and HTTPS, a token of Ada, and the node's certificate.
+fn use_library(library: &str, client: &mut Command) {
+    check_client(library, "", |server, https| {
+        let token = jsonwebtoken::encode(
+            &Header::default(),
+            &json!({ "email": ADA, "exp": u32::MAX }),
+            &EncodingKey::from_secret(&TOKEN_KEY),
+        );
+        client
+            .args([server.address.to_string(), https.to_string(), token.unwrap()])
+            .env("REQUESTS_CA_BUNDLE", server.node.path("tls.pem"));
+        CliOutput::from(client.env("NO_PROXY", "127.0.0.1").env("no_proxy", "127.0.0.1").output().unwrap())
+            .ok();
+    });
 }
 
 fn use_python(name: &str) {

@@ -5,6 +5,8 @@ use testkit::client::jmap::{Jmap, Response, basic};
 
 use super::{Calls, Server};
 use crate::fixtures::node::{ADA, GRACE, Node, TIMEOUT, eventually};
+use crate::fixtures::old_server::has_tool;
+use crate::user_databases::sql::sqlite;
 
 impl Server {
     fn session_for(&self, authorization: Option<&str>, fields: &str) -> Response {
@@ -56,6 +58,10 @@ fn only_a_trusted_proxy_names_the_client_and_its_tls() {
     server.node.restart_with("[auth]\n", "[auth]\ntrusted_networks = [\"127.0.0.0/8\"]\n");
     let session = server.session_for(Some(&ada), &from("192.0.2.1")).json();
     assert_eq!(session["apiUrl"], format!("https://{}/jmap/api", server.address));
+    // Behind two trusted proxies, the client is the last address that is not theirs.
+    let statuses = ["192.0.2.1, 127.0.0.2", "198.51.100.1, 127.0.0.2"]
+        .map(|chain| server.session_for(Some(&ada), &from(chain)).status);
+    assert_eq!(statuses, [200, 401]);
     // The login that was just remembered does not count for another address.
     assert_eq!(server.session_for(Some(&ada), &from("198.51.100.1")).status, 401);
 }
@@ -69,7 +75,7 @@ fn ending_a_users_sessions_ends_a_remembered_login() {
     let [for_jmap, for_imap] = ["jmap", "imap"].map(|services| super::text(&added(services)["password"]));
     assert!(Jmap::login(server.address, ADA, &for_imap, TIMEOUT).is_err());
     let mut phone = Jmap::login(server.address, ADA, &for_jmap, TIMEOUT).unwrap();
-    phone.listen("types=*", None).unwrap();
+    phone.follow("*").unwrap();
     assert!(server.node.roost(&["who"]).ok().contains("jmap"));
 
     server.node.roost(&["password", "revoke", ADA, "jmap"]).ok();
@@ -96,4 +102,30 @@ fn a_renamed_account_keeps_its_ids_and_its_former_name_opens_nothing_of_it() {
     assert_eq!(lovelace.query(json!({})), [id]);
     assert_eq!(lovelace.ok("Email/changes", json!({ "sinceState": state }))["destroyed"], json!([]));
     assert_eq!(lovelace.ok("Identity/get", json!({}))["list"][0]["email"], renamed);
+}
+
+#[test]
+fn the_verdict_says_why_a_query_that_names_each_service_fails_for_jmap() {
+    if !has_tool("/usr/bin/sqlite3") {
+        return;
+    }
+    let node = Node::prepare();
+    sqlite(
+        &node,
+        "CREATE TABLE users (name, password, disableimap, disablesmtp); INSERT INTO users VALUES ('ada@example.org', '{PLAIN}secret', 'n', 'y');",
+    );
+    let passdb = format!(
+        "[[auth.passdb]]\ndriver = 'sql'\nurl = 'sqlite:{}'\n\
+         password_query = \"SELECT password FROM users WHERE name = '%u' AND disable%Ls = 'n'\"\n[[auth.userdb]]\n",
+        node.path("users.db").display()
+    );
+    let server = Server::start_on(node.with_edit("[[auth.passdb]]\n", &passdb));
+    let check = server.node.roost(&["check"]);
+    assert!(check.code == 1 && check.stdout.contains("disablejmap"), "{check:?}");
+
+    sqlite(&server.node, "ALTER TABLE users ADD disablejmap DEFAULT 'n';");
+    let mut ada = server.ada();
+    let refusal = crate::sending::submit(&mut ada, &format!("From: {ADA}\r\nTo: a@x\r\n\r\n"));
+    assert_eq!(refusal["description"], "this user may not send mail");
+    assert!(!server.node.log().contains("login failed"));
 }

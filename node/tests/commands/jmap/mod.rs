@@ -1,16 +1,21 @@
 //! JMAP on running nodes.
 
+mod applications;
 mod bad_input;
 mod changes;
+mod extensions;
 mod libraries;
 mod logins;
 mod mailboxes;
+mod proxy;
 mod push;
 mod reading;
 mod roaming;
 mod sending;
 mod sharing;
 mod storage;
+mod subscriptions;
+mod terminal;
 mod writing;
 
 use std::net::SocketAddr;

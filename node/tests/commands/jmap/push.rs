@@ -10,7 +10,8 @@ fn a_delivery_is_pushed_and_a_client_that_reconnects_learns_what_it_missed() {
     let mut server = Server::start();
     let mut ada = server.ada();
     let mut events = server.ada();
-    events.listen("types=Email,EmailDelivery&closeafter=no&ping=0", None).unwrap();
+    let first = events.follow("Email,EmailDelivery").unwrap();
+    assert_eq!(first["data"]["changed"][&ada.account]["Email"], ada.state());
 
     server.node.deliver_to(ADA, "first");
     let event = events.next_event().unwrap().unwrap();

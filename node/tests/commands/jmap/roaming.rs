@@ -248,7 +248,7 @@ fn every_node_and_the_edge_serve_one_account_through_handovers_and_the_loss_of_i
         let id = follow(node - 1).remove(0);
         let event = until_served(|| {
             let mut events = login(node % 3 + 1)?;
-            events.listen("types=Email", None)?;
+            events.follow("Email")?;
             let keyword = format!("keywords/k{}", rand::random::<u32>());
             login(node - 1)?.call("Email/set", json!({ "update": { &id: { keyword: true } } }))?;
             events.next_event()?.ok_or_else(|| Failure::Lost("the stream has ended".to_owned()))

@@ -76,7 +76,7 @@ fn a_guest_moves_mail_between_accounts_and_has_a_seen_flag_of_their_own() {
     share(&server, "INBOX", "lrswite");
     let mut grace = guest(&server, &ada);
     let mut events = server.grace();
-    events.listen("types=Email", None).unwrap();
+    events.follow("Email").unwrap();
 
     let state = grace.state();
     assert_eq!(grace.update("Email", &id, json!({ "keywords/$seen": true })), "");
@@ -280,4 +280,25 @@ fn a_guest_subscribes_and_copies_through_a_third_node_and_the_other_site_shows_b
     });
     assert_eq!((&copy["subject"], &copy["size"]), (&original["subject"], &original["size"]));
     assert_eq!(call(other_site, "Mailbox/query", subscribed)["ids"], json!([mailbox]));
+}
+
+#[test]
+fn a_guest_copies_no_flag_that_it_may_not_set_and_finds_no_mailbox_that_it_may_not_list() {
+    let server = Server::start();
+    let mut ada = server.ada();
+    let [flagged, plain] = [1, 2].map(|day| ada.import(&format!("Subject: {day}\n\nx\n"), day));
+    assert_eq!(ada.update("Email", &flagged, json!({ "keywords/$flagged": true })), "");
+    let [archive, _] = ["Archive", "Unlisted"].map(|name| ada.create_mailbox(name));
+    share(&server, "INBOX", "lrswte");
+    share(&server, "Archive", "lri");
+    server.imap().request(&format!("c SETACL Unlisted {GRACE} r"), "c OK");
+
+    let mut grace = guest(&server, &ada);
+    for patch in
+        [json!({ format!("mailboxIds/{archive}"): true }), json!({ "mailboxIds": { &archive: true } })]
+    {
+        assert_eq!([&flagged, &plain].map(|id| grace.update("Email", id, patch.clone())), ["forbidden", ""]);
+    }
+    assert_eq!(ada.query(json!({ "filter": { "inMailbox": archive } })), [plain]);
+    assert!(grace.mailbox("Unlisted").is_null());
 }

@@ -147,7 +147,7 @@ fn the_next_user_of_a_deleted_name_gets_nothing_of_the_last_one() {
     eventually("the subscription", || (ada.mailbox("INBOX")["isSubscribed"] == true).then_some(()));
     let as_guest = ada.upload(b"private").unwrap();
     let mut events = server.ada();
-    events.listen("types=Email", None).unwrap();
+    events.follow("Email").unwrap();
 
     server.node.set_users(format!("{ADA}:{{PLAIN}}next::::::\n{GRACE}:{{PLAIN}}hopper::::::\n"));
     let next_user = || eventually("a login", || Jmap::login(server.address, ADA, "next", TIMEOUT).ok());

@@ -27,7 +27,7 @@ fn a_revoked_app_password_ends_its_sessions_everywhere_and_no_others() {
     let mut lost = machines.map(|machine| imap(machine, phone));
     let mut others = [imap(&b1, laptop), imap(&b2, "secret"), imap(&a, laptop)];
     let mut events = Jmap::login(b2.jmap, ADA, phone, TIMEOUT).unwrap();
-    events.listen("types=*&closeafter=no&ping=0", None).unwrap();
+    events.follow("*").unwrap();
     machines.iter().for_each(|machine| drop(Jmap::login(machine.jmap, ADA, phone, TIMEOUT).unwrap()));
 
     a.roost(&format!("password revoke {ADA} phone")).ok();

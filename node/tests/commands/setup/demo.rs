@@ -62,6 +62,10 @@ impl Demo {
     }
 
     /// Returns the process ID of a node of site a, by zero-based index.
+    pub(crate) fn password(&self, account: usize) -> &str {
+        self.value["accounts"][account]["password"].as_str().unwrap()
+    }
+
     pub(crate) fn pid(&self, node: usize) -> u64 {
         self.value["sites"][0]["nodes"][node]["pid"].as_u64().unwrap()
     }

@@ -12,7 +12,7 @@ mod passwd_files;
 mod renamed_users;
 mod web;
 
-mod sql;
+pub(crate) mod sql;
 
 use std::os::unix::fs::PermissionsExt as _;
 

@@ -22,7 +22,7 @@ fn queries(node: &Node) -> String {
     )
 }
 
-pub(super) fn sqlite(node: &Node, statements: &str) {
+pub(crate) fn sqlite(node: &Node, statements: &str) {
     let mut command = Command::new("sqlite3");
     command.args(["-cmd", ".timeout 60000"]).arg(node.path("users.db")).arg(statements);
     CliOutput::from(command.output().unwrap()).ok();

@@ -31,7 +31,7 @@ use crate::owner::persist::commit::CommitFailure;
 use crate::owner::recovery::journal_loss::UID_HIGH;
 use crate::owner::replica::outbound::OutboundBuffer;
 use crate::owner::{Now, Owner};
-use crate::snapshot::metadata::APP_PASSWORD;
+use crate::snapshot::metadata::{APP_PASSWORD, PUSH_SUBSCRIPTION};
 
 /// The incarnations that the lost site is assumed to have begun after its backup.
 const INCARNATIONS_SKIPPED: u32 = 1024;
@@ -127,13 +127,13 @@ impl Owner {
         Ok(())
     }
 
-    /// An older backup must neither revive an app password nor end a hold.
+    /// An older backup must neither revive an app password nor end a hold. No backup revives a push subscription.
     fn keep_later_restrictions(&mut self, now: Now, saved: &AccountState, newest: &AccountState) {
         let stamp = self.stamp(now);
-        for (key, value) in saved.metadata().filter(|(key, _)| key.starts_with(APP_PASSWORD)) {
-            if newest.metadata_value(key) != Some(value)
-                && self.image.state.metadata_value(key) == Some(value)
-            {
+        for (key, value) in saved.metadata() {
+            let is_revoked = key.starts_with(APP_PASSWORD) && newest.metadata_value(key) != Some(value);
+            let must_go = is_revoked || key.starts_with(PUSH_SUBSCRIPTION);
+            if must_go && self.image.state.metadata_value(key) == Some(value) {
                 self.issue(stamp, Op::Metadata { mailbox: None, key: key.to_owned(), value: None });
             }
         }

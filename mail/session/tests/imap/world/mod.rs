@@ -125,6 +125,7 @@ pub(crate) fn options() -> Options {
         sharing: None,
         reads_only: false,
         sieve_url: None,
+        thread_rule: Default::default(),
         workarounds: Default::default(),
         run_long: |work| work(),
     }

@@ -37,7 +37,9 @@ pub(crate) fn directory_name(name: &MailboxName) -> Result<Option<String>, NameE
         return Ok(None);
     }
     if name.levels().any(|level| level.contains('.')) {
-        return Err(NameError::Store("'.' cannot be part of a name in a Maildir++ tree"));
+        return Err(NameError::Store(
+            "'.' cannot be part of a name in a Maildir++ tree without mail.name_escape",
+        ));
     }
 
     let mut directory = String::new();

@@ -1,4 +1,4 @@
-//! Finds the changes that were made at this site, for webhooks.
+//! Finds the changes that were made at this site, for webhooks and for push.
 //!
 //! Local requests and replication are committed separately, so the snapshots around a commit differ by the
 //! changes of one side only. A new message can stay hidden until another site assigns its UID. It is announced
@@ -14,6 +14,7 @@ use config::EventKind;
 use model::{EntryId, Uid};
 use serde_json::json;
 
+use super::pushes::PendingPush;
 use crate::accounts::quota::reports::has_reached;
 use crate::accounts::{Account, now};
 use crate::integrations::events::MessageChanges;
@@ -53,13 +54,27 @@ impl Cause {
 }
 
 impl Account {
+    /// Only an account that has used JMAP can have or get a push subscription.
+    fn has_listeners(&self, owner: &Owner) -> bool {
+        self.shared.events.is_active() || (self.shared.pushes.is_some() && owner.snapshot().changes.is_some())
+    }
+
+    fn queue_push(&self, before: &Arc<Snapshot>, after: &Arc<Snapshot>) {
+        if let Some(pushes) = &self.shared.pushes
+            && after.metadata.push_subscriptions().next().is_some()
+            && let Some(account) = self.this.upgrade()
+        {
+            pushes.add(PendingPush { account, before: Arc::clone(before), after: Arc::clone(after) });
+        }
+    }
+
     /// Commits the requests in order, and publishes their events.
     pub(in crate::accounts) fn commit_announced(
         &self,
         owner: &mut Owner,
         mut requests: Vec<Request>,
     ) -> Answers {
-        if !self.shared.events.is_active() {
+        if !self.has_listeners(owner) {
             return owner.commit(now(), requests);
         }
 
@@ -98,13 +113,14 @@ impl Account {
         let after = owner.snapshot();
         let events = &self.shared.events;
         let mut awaited = self.announcements.awaited.lock();
-        if !events.is_active()
+        if !self.has_listeners(owner)
             || Arc::ptr_eq(before, &after)
             || (cause == Cause::Elsewhere && awaited.is_empty())
         {
             return;
         }
 
+        let mut is_news = cause == Cause::Local;
         for change in after.mailboxes.changes_since(&before.mailboxes) {
             let [old_name, new_name] =
                 [change.old, change.new].map(|side| side.map(|(name, _)| name.as_str()));
@@ -135,6 +151,8 @@ impl Account {
                 changes.expunged.clear();
             }
             changes.changed.retain(|uid| have_flags_changed(&old, new, *uid));
+            is_news |=
+                [&changes.added, &changes.changed, &changes.expunged].iter().any(|uids| !uids.is_empty());
 
             events.publish_messages(
                 &self.user,
@@ -146,6 +164,10 @@ impl Account {
                     reader: owner.reader(),
                 },
             );
+        }
+
+        if is_news {
+            self.queue_push(before, &after);
         }
         if after.pending_uids == 0 {
             awaited.clear();

@@ -3,6 +3,7 @@
 pub(super) mod announce;
 pub(super) mod attention;
 mod heal_metrics;
+pub mod pushes;
 pub mod removals;
 mod replication_events;
 pub mod revocations;

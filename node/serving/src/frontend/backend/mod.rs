@@ -291,11 +291,7 @@ impl Backend {
             BackendRequest::CheckScript(text) => {
                 let share = self.share();
                 Some(Box::pin(async move {
-                    let turn = OptionFuture::from(share.as_deref().map(SessionShare::compiler_turn)).await;
-                    // CPU-bound, with no volume I/O.
-                    let check = move || (session::managesieve::check(&text), turn).0;
-                    let checked = tokio::task::spawn_blocking(check).await;
-                    let checked = checked.unwrap_or_else(|error| Err(error.to_string()));
+                    let checked = check_script(share.as_deref(), text).await;
                     (ticket, BackendStep::Answer(BackendReply::Checked(checked)))
                 }))
             }
@@ -639,6 +635,14 @@ impl Backend {
             (ticket, BackendStep::Answer(BackendReply::Delivery(DeliveryReply::Delivered(delivered))))
         })
     }
+}
+
+/// Compiles a user's Sieve script within their budget.
+pub(crate) async fn check_script(share: Option<&SessionShare>, text: Arc<[u8]>) -> Result<(), String> {
+    let turn = OptionFuture::from(share.map(SessionShare::compiler_turn)).await;
+    // CPU-bound, with no volume I/O.
+    let check = move || (session::managesieve::check(&text), turn).0;
+    tokio::task::spawn_blocking(check).await.unwrap_or_else(|error| Err(error.to_string()))
 }
 
 /// Sends a request to the account. With `services`, also runs the scripts that it triggers.

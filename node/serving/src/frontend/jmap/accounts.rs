@@ -13,9 +13,11 @@ use model::user::account_id;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
+use super::guards::Guarded;
 use super::login::Caller;
 use super::owner::{Action, Operation, Outcome, unavailable};
 use crate::frontend::shared_mailbox::groups_of;
+use crate::relay::Submitter;
 
 /// The shared accounts that are opened at the same time.
 pub(super) const OPENED_AT_ONCE: usize = 8;
@@ -146,9 +148,31 @@ fn wrong_outcome() -> jmap::Error {
 
 #[async_trait]
 impl jmap::request::Accounts for UserAccounts {
+    fn own_id(&self) -> &str {
+        &self.own_id
+    }
+
+    fn log_refused_submission(&self, error: &Value) {
+        let Caller { record, facts, .. } = &self.caller;
+        let client = Submitter {
+            protocol: "jmap",
+            user: record.user.to_string(),
+            remote: facts.remote,
+            host_name: None,
+        };
+        let [kind, description] =
+            ["type", "description"].map(|name| error[name].as_str().unwrap_or_default());
+        client.log_refused(&format!("{kind}: {description:.500}"));
+    }
+
     async fn call(&self, account: &str, call: Call) -> jmap::Result<CallOutcome> {
+        let call = match self.caller.guard(call).await? {
+            Guarded::Passed(call) => call,
+            Guarded::Answered(outcome) => return Ok(outcome),
+        };
+
         let mut subscriptions = Subscriptions::new();
-        if account != self.own_id && call.is_of_mailboxes() {
+        if account != self.own_id && call.kind() == "Mailbox" {
             subscriptions = self.subscriptions().await?;
         }
 

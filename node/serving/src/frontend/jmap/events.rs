@@ -96,7 +96,8 @@ pub(super) async fn source(
         source.add(watched);
     }
 
-    if headers.get("last-event-id").is_some_and(|last| *last != source.event_id()) {
+    // Many clients send no id when they reconnect. One that waits for a single change would never get to wait.
+    if headers.get("last-event-id").map_or(!closes_after_state, |last| *last != source.event_id()) {
         source.first = Some(source.state_event(&source.known));
         source.has_ended = closes_after_state;
     }

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use auth::UserRecord;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use jmap::push::PushKeys;
 use jmap::{Envelope, Files, Job, NotSent, States, Subscriptions, Visitor, Work};
 use locking::LeaseState;
 use model::MailboxName;
@@ -26,9 +27,9 @@ use crate::accounts::observers::removals::PendingRemoval;
 use crate::accounts::registry::usage::SessionGuard;
 use crate::budgets::shares::{ReadCost, SessionShare};
 use crate::cluster::router::lease_changed;
-use crate::delivery::outgoing::Outgoing;
-use crate::delivery::submission::SubmissionError;
-use crate::frontend::backend::send_request;
+use crate::frontend::backend::{check_script, send_request};
+use crate::relay::outgoing::Outgoing;
+use crate::relay::{Letter, SendError, Submitter};
 use crate::time;
 use crate::volume::io_pool::IoKind;
 
@@ -201,7 +202,10 @@ impl jmap::Host for OpenAccount {
         self.account.narrow(view, query)
     }
 
-    async fn is_own_address(&self, address: &str) -> Result<bool, Refused> {
+    async fn is_allowed_sender(&self, address: &str) -> Result<bool, Refused> {
+        if self.service.senders == config::Senders::Relay {
+            return Ok(true);
+        }
         match self.service.services.find_recipient(address, "lmtp").await {
             Ok(record) => Ok(record.account == self.account.key),
             Err(RecipientRefused::UnknownUser | RecipientRefused::BadAddress) => Ok(false),
@@ -210,29 +214,41 @@ impl jmap::Host for OpenAccount {
     }
 
     async fn submit(&self, envelope: Envelope, message: Vec<u8>) -> Result<(), NotSent> {
-        let mta = self
-            .service
-            .submission
-            .as_ref()
-            .ok_or_else(|| NotSent::Never("jmap.submission is not set".to_owned()))?;
-        let recipients: Vec<&str> = envelope.recipients.iter().map(String::as_str).collect();
-        let message = Outgoing::generated(&self.service.services.threads, message);
-        let sent = mta.send(&envelope.sender, &recipients, message, time::now() + SUBMISSION_TIMEOUT).await;
+        let services = &self.service.services;
+        let relay = services.relay.as_ref();
+        let relay =
+            relay.ok_or_else(|| NotSent::Never("neither relay.to nor jmap.submission is set".to_owned()))?;
 
-        let user = &self.account.user;
-        match &sent {
-            Ok(()) => {
-                tracing::info!(user, remote = %self.remote, sender = envelope.sender, recipients = recipients.len(), "message submitted")
-            }
-            Err(why) => {
-                tracing::warn!(user, remote = %self.remote, ?why, "the MTA has not accepted a submitted message")
-            }
-        }
-        sent.map_err(|failure| match failure {
-            SubmissionError::Later(why) => NotSent::Later(why),
-            SubmissionError::Never(why) => NotSent::Never(why),
-            SubmissionError::NoRecipient { address, reply } => NotSent::NoRecipient { address, reply },
-            SubmissionError::Unknown(why) => NotSent::Unknown(why),
-        })
+        let client = Submitter {
+            protocol: "jmap",
+            user: self.account.user.clone(),
+            remote: self.remote,
+            host_name: None,
+        };
+        let recipients: Vec<&str> = envelope.recipients.iter().map(String::as_str).collect();
+        let message = Outgoing::generated(&services.threads, message);
+        let letter =
+            Letter { sender: &envelope.sender, recipients: &recipients, message, client: Some(&client) };
+
+        relay.send(letter, time::now() + SUBMISSION_TIMEOUT).await.map_err(|failure| match failure {
+            SendError::Unavailable(why) | SendError::Later(why) => NotSent::Later(why),
+            SendError::Never(why) => NotSent::Never(why),
+            SendError::NoRecipient { address, reply } => NotSent::NoRecipient { address, reply },
+            SendError::TooLarge { bytes_max } => NotSent::TooLarge { bytes_max },
+            SendError::TooManyRecipients { count_max } => NotSent::TooManyRecipients { count_max },
+            SendError::Unknown(why) => NotSent::Unknown(why),
+        })?;
+        client.log_sent(&envelope.sender, recipients.len());
+        Ok(())
+    }
+
+    async fn check_script(&self, text: Arc<[u8]>) -> Result<(), String> {
+        check_script(Some(&self.share), text).await
+    }
+
+    fn check_push(&self, url: &str, keys: Option<&PushKeys>) -> jmap::Result<()> {
+        let pusher =
+            self.service.pusher.as_ref().ok_or_else(|| unavailable("this node has no jmap.push.key"))?;
+        pusher.check(url, keys)
     }
 }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::snapshot::user_history::UserHistory as _;
-use auth::{LoginContext, LoginVerdict, Mechanism, Password, UserRecord};
+use auth::authenticator::standing::Proof;
+use auth::{LoginContext, Mechanism, Password, UserRecord};
 use axum::extract::FromRequestParts;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -78,6 +79,7 @@ pub(super) struct Caller {
     pub(super) connection: Arc<Connection>,
     pub(super) facts: LoginContext,
     pub(super) record: Arc<UserRecord>,
+    pub(super) proof: Proof,
 }
 
 impl FromRequestParts<()> for Caller {
@@ -99,9 +101,11 @@ impl FromRequestParts<()> for Caller {
             );
         };
 
-        let record = connection.authenticate(credentials.to_str().unwrap_or_default(), &facts).await?;
+        let credentials = credentials.to_str().unwrap_or_default();
+        let proof = connection.proof_in(credentials).ok_or(LoginFailed::MechanismUnavailable)?;
+        let record = connection.authenticate(credentials, &proof, &facts).await?;
         connection.admit(&record, &facts)?;
-        Ok(Self { connection, facts, record })
+        Ok(Self { connection, facts, record, proof })
     }
 }
 
@@ -109,24 +113,31 @@ impl Connection {
     /// A trusted reverse proxy names its own client.
     fn facts_of(&self, headers: &HeaderMap) -> LoginContext {
         let mut facts = self.client.facts;
-        if !self.service.services.auth.is_trusted(facts.remote) {
+        let auth = &self.service.services.auth;
+        if !auth.is_trusted(facts.remote) {
             return facts;
         }
 
-        // Only the last entry is the proxy's own.
-        let last =
-            |name| headers.get_all(name).iter().next_back()?.to_str().ok()?.rsplit(',').next().map(str::trim);
-        if let Some(remote) = last("x-forwarded-for").and_then(|address| address.parse::<IpAddr>().ok()) {
+        let latest_first = |name| {
+            let fields = headers.get_all(name).iter().rev();
+            fields.flat_map(|field| field.to_str().unwrap_or_default().rsplit(',')).map(str::trim)
+        };
+        // Each entry was added by the host that the next one names, so only those of trusted hosts count.
+        for remote in latest_first("x-forwarded-for").map_while(|address| address.parse::<IpAddr>().ok()) {
             facts.forwarder = Some(facts.sender());
             facts.remote = remote.to_canonical();
+            if !auth.is_trusted(facts.remote) {
+                break;
+            }
         }
-        facts.tls |= last("x-forwarded-proto") == Some("https");
+        facts.tls |= latest_first("x-forwarded-proto").next() == Some("https");
         facts
     }
 
     async fn authenticate(
         &self,
         credentials: &str,
+        proof: &Proof,
         facts: &LoginContext,
     ) -> Result<Arc<UserRecord>, LoginFailed> {
         let services = &self.service.services;
@@ -144,7 +155,12 @@ impl Connection {
         let catalogs = services.registry.replicator().await_catalogs().await;
         catalogs.map_err(|why| LoginFailed::Unavailable(why.to_string()))?;
         let checked = time::now();
-        let verdict = self.check(credentials, facts).await.ok_or(LoginFailed::MechanismUnavailable)?;
+        let verdict = match proof {
+            Proof::Password { user, password } => services.auth.login(user, password, facts, checked).await,
+            Proof::Token { mechanism, token } => {
+                services.auth.login_by_token(*mechanism, token, facts, checked).await
+            }
+        };
         let record = Arc::new(services.conclude_login(verdict, facts).await?);
 
         self.service.logins.insert(key, Remembered { record: Arc::clone(&record), checked, versions });
@@ -152,7 +168,7 @@ impl Connection {
     }
 
     /// Returns `None` if the scheme is unknown, or `auth.mechanisms` has no mechanism of its kind.
-    async fn check(&self, credentials: &str, facts: &LoginContext) -> Option<LoginVerdict> {
+    fn proof_in(&self, credentials: &str) -> Option<Proof> {
         let auth = &self.service.services.auth;
         let is_offered = |mechanism: &Mechanism| {
             let on_edge = self
@@ -160,15 +176,13 @@ impl Connection {
                 .mechanisms
                 .as_ref()
                 .is_none_or(|names| names.iter().any(|name| name == mechanism.name()));
-            on_edge && auth.mechanisms(true, false).contains(&mechanism.name())
+            on_edge && auth.has_mechanism(*mechanism)
         };
 
         let (scheme, value) = credentials.split_once(' ')?;
         if scheme.eq_ignore_ascii_case("bearer") {
             let mechanism = [Mechanism::OauthBearer, Mechanism::Xoauth2].into_iter().find(is_offered)?;
-            return Some(
-                auth.login_by_token(mechanism, &Password::new(value.trim()), facts, time::now()).await,
-            );
+            return Some(Proof::Token { mechanism, token: Password::new(value.trim()) });
         }
 
         [Mechanism::Plain, Mechanism::Login]
@@ -177,7 +191,7 @@ impl Connection {
             .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
         let pair = message::decode::undeclared(&STANDARD.decode(value.trim()).ok()?);
         let (user, password) = pair.split_once(':')?;
-        Some(auth.login(user, &Password::new(password), facts, time::now()).await)
+        Some(Proof::Password { user: user.to_owned(), password: Password::new(password) })
     }
 
     /// Lists the connection as a session of its latest user.

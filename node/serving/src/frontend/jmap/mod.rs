@@ -7,11 +7,13 @@ mod accounts;
 mod connection;
 mod effort;
 mod events;
+mod guards;
 mod host;
 mod indexes;
 mod login;
 mod owner;
 mod problem;
+pub mod push;
 mod routes;
 mod slots;
 
@@ -23,7 +25,6 @@ use config::Config;
 use model::SiteId;
 use tokio::sync::watch;
 
-use crate::delivery::submission::Submission;
 use crate::services::Services;
 pub use connection::JmapClient;
 
@@ -34,7 +35,8 @@ pub struct JmapService {
     options: Arc<jmap::Options>,
     /// `jmap.url`, without a final slash.
     url: Option<String>,
-    submission: Option<Submission>,
+    senders: config::Senders,
+    pusher: Option<Arc<push::Pusher>>,
     router: axum::Router,
     logins: login::Logins,
     slots: slots::Slots,
@@ -48,20 +50,29 @@ impl JmapService {
     pub fn start(
         config: &Config,
         services: &Arc<Services>,
+        push: Option<push::PushOptions>,
         closing: watch::Receiver<bool>,
     ) -> Result<Arc<Self>> {
+        let pusher = push.map(|options| push::Pusher::start(options, services));
         let options = jmap::Options {
             site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
             message_bytes_max: usize::try_from(config.limits.message_size.0)?,
-            can_submit: config.jmap.submission.is_some(),
-            can_reply: config.sieve.submission.is_some(),
+            can_submit: services.relay.is_some(),
+            can_reply: services.filter.relay.is_some(),
+            sieve: jmap::SieveOptions {
+                script_bytes_max: config.sieve.max_script_size.0,
+                redirects_max: config.sieve.max_redirects,
+                extensions: sieve::EXTENSIONS,
+            },
+            push_key: pusher.as_ref().map(|pusher| pusher.public_key()),
             sharing: Arc::clone(&services.sharing),
         };
         let service = Arc::new(Self {
             services: Arc::clone(services),
             options: Arc::new(options),
             url: config.jmap.url.as_deref().map(|url| url.trim_end_matches('/').to_owned()),
-            submission: config.jmap.submission.as_deref().map(Submission::new),
+            senders: config.jmap.senders,
+            pusher,
             router: routes::router(),
             logins: login::Logins::default(),
             slots: slots::Slots::default(),

@@ -106,6 +106,7 @@ impl ViewBuilder {
 
     fn tree(&mut self, state: &AccountState) -> MailboxTree {
         let names = self.names(state);
+        let important = state.metadata_value(MetadataKey::of_important_mailbox().as_str());
         let mut roles = Vec::new();
         let mut tree = MailboxTree::new();
         for (name, named) in names.iter() {
@@ -119,6 +120,8 @@ impl ViewBuilder {
                 parent: name.parent().and_then(|parent| names.get(&parent)).map(|parent| parent.id),
                 exists: named.exists,
                 role,
+                is_important: role.is_none()
+                    && important.is_some_and(|id| id == named.id.to_string().as_bytes()),
                 is_subscribed: state.is_subscribed(name.as_str()),
                 sort_order: sort_order.and_then(|text| str::from_utf8(text).ok()?.parse().ok()).unwrap_or(0),
             };

@@ -1,4 +1,4 @@
-//! Unpacks Debian 13's Dovecot 2.4 for the tests, alongside the installed 2.3. All its dependencies are
+//! Unpacks programs of Debian 13 for the tests, alongside those that are installed. All their dependencies are
 //! included, down to the C library.
 //!
 //! Invariants:
@@ -17,29 +17,44 @@ use crate::cargo::target_directory;
 use crate::packages::is_root_on_debian;
 
 const SUITE: &str = "trixie";
+const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+
+pub(crate) struct Bundle {
+    /// Under `target`, where the tests expect it.
+    directory: &'static str,
+    packages: &'static [&'static str],
+}
+
 /// `util-linux` provides `setpriv`, which the tests use to drop root after switching to the unpacked tree's
 /// programs.
-const PACKAGES: [&str; 6] =
-    ["dovecot-imapd", "dovecot-lmtpd", "dovecot-managesieved", "dovecot-pgsql", "dovecot-ldap", "util-linux"];
-const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-/// The directory under `target` where `node/tests/commands/fixtures/old_server.rs` expects the tree.
-const UNPACKED: &str = "dovecot-2.4";
+pub(crate) const DOVECOT: Bundle = Bundle {
+    directory: "dovecot-2.4",
+    packages: &[
+        "dovecot-imapd",
+        "dovecot-lmtpd",
+        "dovecot-managesieved",
+        "dovecot-pgsql",
+        "dovecot-ldap",
+        "util-linux",
+    ],
+};
+pub(crate) const JMAP_APPLICATIONS: Bundle =
+    Bundle { directory: "jmap-applications", packages: &["aerc", "meli"] };
 
-/// Does nothing unless run as root on Debian, because only root can start this Dovecot. Without it, the tests
-/// report a skip, or fail under `ROOST_TESTS=require`.
-pub(crate) fn unpack_if_possible(root: &Path) -> Result<()> {
-    let unpacked = target_directory(root).join(UNPACKED);
+/// Does nothing unless run as root on Debian. The tests then report a skip, or fail under `ROOST_TESTS=require`.
+pub(crate) fn unpack_if_possible(root: &Path, Bundle { directory, packages }: &Bundle) -> Result<()> {
+    let unpacked = target_directory(root).join(directory);
     if !is_root_on_debian() {
-        println!("unpacking Dovecot 2.4 needs root on Debian; the tests that use it will be skipped");
+        println!("unpacking {directory} needs root on Debian; the tests that use it will be skipped");
         return Ok(());
     }
-    if !PACKAGES.iter().all(|name| unpacked.join("usr/share/doc").join(name).exists()) {
-        let making = target_directory(root).join(format!("{UNPACKED}.making"));
+    if !packages.iter().all(|name| unpacked.join("usr/share/doc").join(name).exists()) {
+        let making = target_directory(root).join(format!("{directory}.making"));
         [&making, &unpacked].into_iter().filter(|old| old.exists()).try_for_each(fs::remove_dir_all)?;
-        download(&making)?;
+        download(&making, packages)?;
         extract(&making, &unpacked)?;
     }
-    println!("Dovecot 2.4 is in {}", unpacked.display());
+    println!("{directory} is in {}", unpacked.display());
     Ok(())
 }
 
@@ -56,7 +71,7 @@ pub(crate) fn extract(making: &Path, unpacked: &Path) -> Result<()> {
 }
 
 /// Downloads the packages into `directory/archives`. An empty status file makes apt fetch every dependency.
-fn download(directory: &Path) -> Result<()> {
+fn download(directory: &Path, packages: &[&str]) -> Result<()> {
     for empty in ["lists/partial", "archives/partial", "parts"] {
         fs::create_dir_all(directory.join(empty))?;
     }
@@ -77,7 +92,7 @@ fn download(directory: &Path) -> Result<()> {
         output(Command::new("apt-get").arg("-qq").arg("-c").arg(directory.join("apt.conf")).args(words))
     };
     apt_get(&["update", "--error-on=any"])?;
-    apt_get(&[&["install", "--download-only", "--no-install-recommends"][..], &PACKAGES].concat()).map(drop)
+    apt_get(&[&["install", "--download-only", "--no-install-recommends"][..], packages].concat()).map(drop)
 }
 
 /// The URL of the mirror that this machine uses for its own Debian release.

@@ -1,0 +1,52 @@
+//! The findings about a node's settings, and about the services that they name for logins and outgoing mail.
+
+use std::time::Duration;
+
+use super::NodeContext;
+use super::verdict::{HealthFinding, HealthLevel};
+
+impl NodeContext {
+    /// Waits at most `wait` for the user database.
+    pub(super) async fn setup_findings(&self, wait: Duration) -> Vec<HealthFinding> {
+        let node = &self.name;
+        let mut findings = Vec::new();
+        let mut add =
+            |reason, next_step| findings.push(HealthFinding::new(HealthLevel::Degraded, reason, next_step));
+
+        let status = self.settings.status();
+        if let Some(why) = &status.failure {
+            add(
+                format!("node {node} cannot take the site's settings: {why}"),
+                "Remove the cause, or run `roost config rollback`.",
+            );
+        }
+        if !status.conflicts.is_empty() {
+            add(
+                format!("the file of node {node} overrides the site's {}", status.conflicts.join(", ")),
+                "Set it with `roost config apply`, or remove it from that file and reload the node.",
+            );
+        }
+        if status.version > 0 && !status.needs_restart.is_empty() {
+            add(
+                format!("node {node} needs a restart for {}", status.needs_restart.join(", ")),
+                "Run `roost cluster restart`.",
+            );
+        }
+        for reason in self.config.ambiguous_periods() {
+            add(reason, "Correct it on each node, and restart the node.");
+        }
+
+        for why in self.services.relay.iter().flat_map(|relay| relay.failures()) {
+            add(format!("node {node} cannot send mail through {why}"), "Check that MTA, and [relay].");
+        }
+        if self.config.uses_jmap()
+            && let Ok(Err(why)) = tokio::time::timeout(wait, self.services.auth.check_service("jmap")).await
+        {
+            add(
+                format!("the passdb answers for IMAP, but fails for the service jmap: {why}"),
+                "If its query names a column after the service, add that column for jmap.",
+            );
+        }
+        findings
+    }
+}

@@ -1,0 +1,214 @@
+//! The client for the MTAs that take the outgoing mail of Sieve, JMAP and the submission service. Each message has its own
+//! connection.
+//!
+//! Invariants:
+//! - A message counts as sent only once an MTA has replied 2xx to the final dot. After that dot, no other MTA is tried.
+//! - A hung MTA costs one timeout per minute instead of one per message.
+//! - An MTA that lacks a configured TLS, login or XCLIENT gets no mail.
+
+pub(crate) mod connection;
+pub(crate) mod content;
+pub(crate) mod outgoing;
+mod send;
+
+use std::future::Future;
+use std::net::IpAddr;
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio_rustls::TlsConnector;
+
+use crate::time;
+use connection::MtaConnection;
+pub use connection::Offers;
+pub(crate) use send::{Letter, SendError};
+
+/// For the steps before MAIL.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same, if another MTA is left to try.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// For the content, and for the reply to it. An MTA may scan a message for a long time, and giving up early causes
+/// duplicates, so RFC 5321 §4.5.3.2.6 recommends ten minutes. However, a node that forwarded a delivery waits only five.
+pub(crate) const DATA_TIMEOUT: Duration = Duration::from_secs(200);
+/// A timeout marks the MTA as unresponsive if the wait was at least this long.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
+/// How long an unresponsive MTA is not contacted.
+const BACKOFF: Duration = Duration::from_secs(60);
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+const PROBE_INTERVAL_WHILE_DOWN: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub struct RelayOptions {
+    pub encryption: Encryption,
+    pub login: Option<RelayLogin>,
+    /// Whether XCLIENT is sent.
+    pub names_clients: bool,
+}
+
+#[derive(Default)]
+pub enum Encryption {
+    #[default]
+    None,
+    Starttls(TlsConnector),
+    Implicit(TlsConnector),
+}
+
+pub struct RelayLogin {
+    pub user: String,
+    pub password: String,
+}
+
+/// The client that submits a message.
+#[derive(Clone)]
+pub(crate) struct Submitter {
+    pub(crate) protocol: &'static str,
+    pub(crate) user: String,
+    pub(crate) remote: IpAddr,
+    /// The argument of its EHLO.
+    pub(crate) host_name: Option<String>,
+}
+
+impl Submitter {
+    pub(crate) fn log_sent(&self, sender: &str, recipients: usize) {
+        let Self { protocol, user, remote, .. } = self;
+        tracing::info!(user, %remote, protocol, sender, recipients, "message submitted");
+    }
+
+    pub(crate) fn log_refused(&self, why: &str) {
+        let Self { protocol, user, remote, .. } = self;
+        tracing::info!(user, %remote, protocol, why, "submission refused");
+    }
+}
+
+/// When a relay is checked without a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Probing {
+    Always,
+    AfterFailure,
+}
+
+pub struct Relay {
+    mtas: Vec<Mta>,
+    options: RelayOptions,
+    /// As of the latest connection.
+    offers: Mutex<Offers>,
+}
+
+struct Mta {
+    /// Host and port.
+    to: String,
+    silent_at: Mutex<Option<Instant>>,
+    /// Why the latest attempt to connect has failed.
+    failure: Mutex<Option<String>>,
+}
+
+impl Mta {
+    fn new(to: &str) -> Self {
+        Self { to: to.to_owned(), silent_at: Mutex::default(), failure: Mutex::default() }
+    }
+
+    fn silence(&self) -> String {
+        format!("{} did not answer in time", self.to)
+    }
+
+    fn is_backing_off(&self, now: Instant) -> bool {
+        let silent_at = *self.silent_at.lock();
+        silent_at.is_some_and(|at| now.saturating_duration_since(at) < BACKOFF)
+    }
+
+    /// Runs `step` for at most `limit`, and not past `until`. Returns `None` on timeout.
+    async fn within<T>(&self, limit: Duration, until: Instant, step: impl Future<Output = T>) -> Option<T> {
+        let left = limit.min(until.saturating_duration_since(time::now()));
+        let done = tokio::time::timeout(left, step).await.ok();
+        // Do not blame the MTA if earlier steps left it too little time.
+        if done.is_none() && left >= limit.min(UNRESPONSIVE_AFTER) {
+            *self.silent_at.lock() = Some(time::now());
+        }
+        done
+    }
+}
+
+impl Relay {
+    /// Returns `None` without any MTA.
+    pub fn new(to: &[String], options: RelayOptions) -> Option<Self> {
+        let mtas = to.iter().map(|to| Mta::new(to)).collect();
+        (!to.is_empty()).then(|| Self { mtas, options, offers: Mutex::default() })
+    }
+
+    pub fn offers(&self) -> Offers {
+        self.offers.lock().clone()
+    }
+
+    /// Why an MTA could not be used, for each one that has not worked since.
+    pub fn failures(&self) -> Vec<String> {
+        self.mtas.iter().filter_map(|mta| mta.failure.lock().clone()).collect()
+    }
+
+    /// The positions of the MTAs, in the order to try them.
+    pub(crate) fn choices(&self) -> std::ops::Range<usize> {
+        0..self.mtas.len()
+    }
+
+    /// Connects to one of [`Self::choices`].
+    pub(crate) async fn connect(
+        &self,
+        choice: usize,
+        client: Option<&Submitter>,
+        until: Instant,
+    ) -> Result<MtaConnection, String> {
+        let mta = &self.mtas[choice];
+        if mta.is_backing_off(time::now()) {
+            return Err(mta.silence());
+        }
+
+        let limit = if choice + 1 < self.mtas.len() { FAILOVER_TIMEOUT } else { OPEN_TIMEOUT };
+        let opened = match mta
+            .within(limit, until, Box::pin(MtaConnection::open(&mta.to, &self.options, client)))
+            .await
+        {
+            Some(opened) => opened.map_err(|error| format!("{}: {error}", mta.to)),
+            None => Err(mta.silence()),
+        };
+
+        *mta.failure.lock() = opened.as_ref().err().cloned();
+        opened.inspect(|connection| *self.offers.lock() = connection.offers())
+    }
+
+    /// Keeps [`Self::offers`] and [`Self::failures`] up to date, for as long as the relay is in use.
+    pub async fn watch(relay: Weak<Self>, probing: Probing) {
+        let mut due = time::now();
+        while let Some(relay) = relay.upgrade() {
+            let is_due = probing == Probing::Always && due <= time::now();
+            if is_due {
+                due = time::now() + PROBE_INTERVAL;
+            }
+            for choice in
+                relay.choices().filter(|choice| is_due || relay.mtas[*choice].failure.lock().is_some())
+            {
+                if let Ok(connection) = relay.connect(choice, None, time::now() + OPEN_TIMEOUT).await {
+                    connection.quit();
+                }
+            }
+
+            drop(relay);
+            tokio::time::sleep(PROBE_INTERVAL_WHILE_DOWN).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_mta_that_hangs_is_left_alone_for_a_minute() {
+        let (mta, now) = (Mta::new("mx:25"), time::now());
+        let (short, hangs) = (Duration::from_millis(1), std::future::pending::<()>);
+        assert_eq!(mta.within(DATA_TIMEOUT, now, hangs()).await, None);
+        assert!(!mta.is_backing_off(time::now()), "there was no time left to wait for it");
+        assert_eq!(mta.within(short, now + BACKOFF, hangs()).await, None);
+        assert!(mta.is_backing_off(time::now()));
+        assert!(!mta.is_backing_off(time::now() + BACKOFF));
+    }
+}

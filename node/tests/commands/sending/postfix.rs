@@ -1,0 +1,113 @@
+//! The settings of `docs/features/sending.md`, with Debian's Postfix, msmtp and swaks.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::process::Command;
+use std::sync::mpsc::{Receiver, channel};
+
+use serde_json::json;
+use testkit::client::jmap::Jmap;
+
+use super::{Sender, submit};
+use crate::delivery::mail_servers::Postfix;
+use crate::fixtures::node::{ADA, CliOutput, GRACE, TIMEOUT, eventually};
+use crate::fixtures::old_server::has_tool;
+
+const GUIDE: &str = include_str!("../../../../docs/features/sending.md");
+
+/// Allows everything, and reports the user and the address of each request.
+fn policy_service() -> (SocketAddr, Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let (report, reports) = channel();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().map(Result::unwrap) {
+            let report = report.clone();
+            std::thread::spawn(move || {
+                let mut facts = Vec::new();
+                for line in BufReader::new(&stream).lines().map_while(Result::ok) {
+                    if line.is_empty() {
+                        facts.sort();
+                        let _ = report.send(std::mem::take(&mut facts).join(" "));
+                        (&stream).write_all(b"action=DUNNO\n\n").unwrap();
+                    } else if let Some(("client_address" | "sasl_username", value)) = line.split_once('=') {
+                        facts.push(value.to_owned());
+                    }
+                }
+            });
+        }
+    });
+    (address, reports)
+}
+
+#[test]
+fn postfix_learns_the_user_and_the_address_of_each_client() {
+    if !Postfix::can_start() || !["/usr/bin/msmtp", "/usr/bin/swaks"].into_iter().all(has_tool) {
+        return testkit::skip("Postfix, msmtp, swaks, or root to start Postfix, is missing");
+    }
+    let smtp = testkit::reserve_port();
+    let mut sender = Sender::prepare(&format!(
+        "to = ['{smtp}']\ntls = 'starttls'\nca = 'mta.pem'\nuser = '{GRACE}'\npassword = 'file:password'\n\
+         xclient = true\n[jmap]\nsenders = 'relay'"
+    ));
+    let node = &mut sender.node;
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    node.write("mta.pem", &certified.cert.pem());
+    node.write("mta.key", &certified.signing_key.serialize_pem());
+    node.write("password", "hopper\n");
+    node.edit_config("[auth]\n", "[auth]\ntrusted_networks = ['127.0.0.1']\n");
+    node.start_again();
+
+    let (policy, reports) = policy_service();
+    let documented = GUIDE.split("# /etc/postfix/main.cf\n").nth(1).unwrap().split("```").next().unwrap();
+    let settings = format!(
+        "{}smtpd_recipient_restrictions = check_policy_service inet:{policy}\nmessage_size_limit = 100000\n\
+         smtpd_tls_security_level = encrypt\nsmtpd_tls_chain_files = {} {}\n\
+         smtpd_sender_login_maps = inline:{{ {{{ADA} = {ADA} {GRACE}}}, sales@example.org={ADA}, {GRACE}={GRACE} }}\n",
+        documented.replace("10.0.0.0/24", "127.0.0.1"),
+        node.path("mta.key").display(),
+        node.path("mta.pem").display(),
+    );
+    let _postfix = Postfix::start(node, smtp, &settings);
+    let seen = || reports.recv_timeout(TIMEOUT).unwrap();
+
+    let mut ada = Jmap::login(sender.jmap, ADA, "secret", TIMEOUT).unwrap();
+    ada.add_fields("X-Forwarded-For: 192.0.2.9\r\n");
+    let from = |author: &str| format!("From: {author}\r\nTo: {GRACE}\r\nSubject: JMAP\r\n\r\n");
+    assert_eq!(submit(&mut ada, &from("sales@example.org"))["undoStatus"], "final");
+    assert_eq!(seen(), format!("192.0.2.9 {ADA}"));
+    assert_eq!(submit(&mut ada, &from(GRACE))["type"], "forbiddenToSend");
+    let refusal = submit(&mut ada, &(from(ADA) + &"a line\r\n".repeat(20_000)));
+    assert_eq!([&refusal["type"], &refusal["maxSize"]], [&json!("tooLarge"), &json!(100_000)]);
+
+    let [starttls, implicit] = [sender.submission.port(), sender.submissions.port()];
+    for (address, script) in [
+        (
+            "127.0.0.8",
+            format!(
+                "printf 'Subject: msmtp\\n\\nx\\n' | msmtp --host=127.0.0.1 --port={implicit} --source-ip=127.0.0.8 --tls \
+             --tls-starttls=off --tls-certcheck=off --auth=on --user={ADA} --passwordeval='echo secret' --from={ADA} {GRACE}"
+            ),
+        ),
+        (
+            "127.0.0.9",
+            format!(
+                "swaks --server 127.0.0.1:{starttls} --local-interface 127.0.0.9 --pipeline --auth PLAIN --auth-user {ADA} \
+             --auth-password secret --from {ADA} --to {GRACE} --h-Subject swaks"
+            ),
+        ),
+    ] {
+        CliOutput::from(Command::new("sh").args(["-c", &script]).output().unwrap()).ok();
+        assert_eq!(seen(), format!("{address} {ADA}"));
+    }
+
+    // Sieve's mail has only the node's own login, which the manual lets use any sender.
+    sender.node.roost_with(&["sieve", "put", ADA, "on"], format!("redirect \"{GRACE}\";").as_bytes()).ok();
+    sender.node.roost(&["sieve", "activate", ADA, "on"]).ok();
+    assert_eq!(sender.smtp().send_to(ADA, "Subject: Sieve\r\n"), 250);
+    eventually("Postfix delivers", || {
+        let mut subjects = sender.node.inbox_subjects(GRACE);
+        subjects.sort();
+        (subjects == ["JMAP", "Sieve", "msmtp", "swaks"]).then_some(())
+    });
+}

@@ -95,7 +95,8 @@ fn prepare_settings(run: &mut Run, more: &str) -> Result<(String, u64)> {
     let users = run.dir.join("users");
     let text = format!(
         "auth.passdb = [{{ driver = 'passwd-file', path = {users:?} }}]\nmetrics.token = 'file:token'\n\
-         limits.drain_timeout = '1s'\nquota.messages = {quota}\nsieve.after = ['after.sieve']\n{more}\n"
+         mail.reply_markers_from = '1970-01-01'\nlimits.drain_timeout = '1s'\n\
+         quota.messages = {quota}\nsieve.after = ['after.sieve']\n{more}\n"
     );
     fs::write(run.dir.join("site.toml"), text)?;
     fs::write(run.dir.join("after.sieve"), format!("keep; # {quota}"))?;

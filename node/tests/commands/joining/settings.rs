@@ -130,7 +130,8 @@ fn scripts_reach_a_node_that_was_down_one_that_joins_and_a_new_site() {
     for owner in 1..=2 {
         first.roost(&format!("cluster move {ADA} {}", [2, 4][owner - 1])).ok();
         first.deliver(&format!("at {owner}"));
-        assert_eq!(count_in(&first, "Junk"), owner);
+        // The balancer may be moving the account, which fails a search temporarily.
+        eventually("the script has filed it", || (count_in(&first, "Junk") == owner).then_some(()));
     }
     assert!(!arbiter.path("state/settings").exists());
 

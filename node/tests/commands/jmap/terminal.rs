@@ -116,8 +116,10 @@ fn meli_works() {
 
         let meli = Terminal::start(node, "meli -c meli.toml", Some("k"));
         meli.press(&[], "Tables", None);
+        // It shows no text for the multipart message, even from a local Maildir, so it reads the other one.
+        meli.press(&["j", "Enter"], "Text attachment", None);
+        meli.press(&["i"], "Tables", None);
         meli.press(&[":search marmalade", "Enter"], "1 results", None);
-        meli.press(&["Enter"], "and toast", None);
         let find = |terms: &str| {
             let words: Vec<&str> = ["search", ADA].into_iter().chain(terms.split(' ')).collect();
             eventually(terms, || (!node.roost(&words).ok().is_empty()).then_some(()));

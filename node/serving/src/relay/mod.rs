@@ -127,6 +127,21 @@ impl Mta {
         }
         done
     }
+
+    /// Like [`Self::within`], for a step after MAIL. A client chooses its recipients and its content, so their delay must
+    /// not keep other clients from the MTA.
+    async fn within_message<T>(
+        &self,
+        client: Option<&Submitter>,
+        limit: Duration,
+        until: Instant,
+        step: impl Future<Output = T>,
+    ) -> Option<T> {
+        if client.is_none() {
+            return self.within(limit, until, step).await;
+        }
+        tokio::time::timeout_at(until.min(time::now() + limit).into(), step).await.ok()
+    }
 }
 
 impl Relay {
@@ -200,6 +215,26 @@ impl Relay {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_clients_slow_message_does_not_keep_others_from_the_mta() {
+        let mta = Mta::new("mx:25");
+        let client = Submitter {
+            protocol: "jmap",
+            user: "ada".to_owned(),
+            remote: [127, 0, 0, 1].into(),
+            host_name: None,
+        };
+
+        for (client, backs_off) in [(Some(&client), false), (None, true)] {
+            let hangs = std::future::pending::<()>();
+            assert_eq!(
+                mta.within_message(client, Duration::from_millis(1), time::now() + BACKOFF, hangs).await,
+                None
+            );
+            assert_eq!(mta.is_backing_off(time::now()), backs_off);
+        }
+    }
 
     #[tokio::test]
     async fn an_mta_that_hangs_is_left_alone_for_a_minute() {

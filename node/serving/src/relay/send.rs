@@ -97,18 +97,21 @@ impl Relay {
         let mut connection =
             self.connect(choice, letter.client, until).await.map_err(SendError::Unavailable)?;
 
-        mta.within(ENVELOPE_TIMEOUT, until, send_envelope(&mut connection, letter))
+        mta.within_message(letter.client, ENVELOPE_TIMEOUT, until, send_envelope(&mut connection, letter))
             .await
             .ok_or_else(silent)??;
         let content = send_content(&mut connection, letter.message.clone());
-        let encoder = mta.within(DATA_TIMEOUT, until, content).await.ok_or_else(silent)??;
+        let encoder =
+            mta.within_message(letter.client, DATA_TIMEOUT, until, content).await.ok_or_else(silent)??;
 
         let end = async {
             connection.write(&encoder.finish()).await?;
             connection.read_reply().await
         };
-        let reply =
-            mta.within(DATA_TIMEOUT, until, end).await.ok_or_else(|| SendError::Unknown(mta.silence()))?;
+        let reply = mta
+            .within_message(letter.client, DATA_TIMEOUT, until, end)
+            .await
+            .ok_or_else(|| SendError::Unknown(mta.silence()))?;
         let reply = reply.map_err(|error| SendError::Unknown(error.to_string()))?;
         connection.quit();
 

@@ -8,6 +8,7 @@
 #![expect(clippy::disallowed_methods, reason = "a black-box harness uses real files and clocks")]
 
 mod account_catalog;
+mod attachments;
 mod backup;
 mod bounds;
 mod bystanders;
@@ -183,6 +184,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if only == text_search::NAME {
         return text_search::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
     }
+    if only == attachments::NAME {
+        return attachments::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
+    }
     if only == database_logins::NAME {
         return database_logins::measure(Stores::open(&arguments.data)?.path(), arguments.rounds);
     }
@@ -222,6 +226,7 @@ fn list_loads(scale: Scale) {
     ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
     println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
     println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
+    println!("{:<18} {}", attachments::NAME, attachments::ABOUT);
     println!("{:<18} {}", jmap::NAME, jmap::ABOUT);
     println!("{:<18} {}", team::NAME, team::ABOUT);
     println!("{:<18} {}", account_catalog::NAME, account_catalog::ABOUT);

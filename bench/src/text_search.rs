@@ -75,12 +75,12 @@ fn write_mail(server: &Server, count: u64, syllables: &[&str]) -> Result<u64> {
     Ok(bytes)
 }
 
-fn login(server: &Server, number: usize) -> Result<Imap> {
+pub(crate) fn login(server: &Server, number: usize) -> Result<Imap> {
     Ok(Imap::login(server.ports().imap, &user(number), &password(number), Duration::from_secs(3600))?)
 }
 
 /// The median time of the commands in milliseconds.
-fn median_ms(imap: &mut Imap, commands: impl IntoIterator<Item = String>) -> Result<f64> {
+pub(crate) fn median_ms(imap: &mut Imap, commands: impl IntoIterator<Item = String>) -> Result<f64> {
     let time = |command: String| {
         let start = Instant::now();
         run_command(imap, &command).map(|()| start.elapsed())

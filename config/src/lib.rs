@@ -42,16 +42,16 @@ pub use scripts::{PersonalScripts, ScriptSource};
 pub use section::Tables;
 pub use sections::{
     Acl, Alternative, Api, ApiToken, Auth, Backup, BackupDestination, BackupKeep, Cluster, ClusterTls,
-    Config, Dict, DictMap, Encryption, Events, ImapSieve, Jmap, Limits, Listen, Lmtp, Log, Lua, Mail,
-    Mailbox, Member, Metrics, Node, Objects, PassdbEntry, PublicNamespace, Push, Quirks, Quota, QuotaWarning,
-    Relay, Replication, ReplicationSite, ReplicationUsers, Retention, ScoreHeader, Search, Sieve, Sni, Tls,
-    VirtualMailbox, Webhook,
+    Config, Dict, DictMap, Encryption, Events, Extractor, Gssapi, ImapSieve, Jmap, Limits, Listen, Lmtp, Log,
+    Lua, Mail, Mailbox, Member, Metrics, Node, Objects, PassdbEntry, PostLogin, PublicNamespace, Push,
+    Quirks, Quota, QuotaWarning, Relay, Replication, ReplicationSite, ReplicationUsers, Retention,
+    ScoreHeader, Search, Sieve, SieveProgram, Sni, Tls, VirtualMailbox, Webhook,
 };
 pub use user_path::UserPath;
 pub use value::{
     Adoption, ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability,
-    Endpoint, EventKind, FileOwner, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism,
-    MissingHome, NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource, RelayTls, ReplicationMode,
-    ScoreType, SearchEngine, Senders, Separator, Service, ShownSecret, SiteRole, Size, TlsVersion,
-    VirtualPurpose,
+    Endpoint, EventKind, FileOwner, ImapCause, ImapWorkaround, LogFormat, LogLevel, LoginService, MailFormat,
+    Mechanism, MissingHome, NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource, RelayTls,
+    ReplicationMode, ScoreType, SearchEngine, Senders, Separator, Service, ShownSecret, SiteRole, Size,
+    TlsVersion, VirtualPurpose,
 };

@@ -68,7 +68,8 @@ impl MailLocation {
 
     fn parse(text: &str, scope: Scope) -> Result<Self, String> {
         let mut fields = text.split(':');
-        let driver = match fields.next().unwrap_or_default() {
+        let name = fields.next().unwrap_or_default().to_ascii_lowercase();
+        let driver = match name.as_str() {
             "maildir" | "mbox" => MailFormat::Maildir,
             "mdbox" => MailFormat::Mdbox,
             "sdbox" | "dbox" => MailFormat::Sdbox,
@@ -77,7 +78,7 @@ impl MailLocation {
 
         let path = fields.next().ok_or_else(|| format!("the location has no path; {EXAMPLE}"))?;
         let root = UserPath::parse(path, scope)?;
-        let mbox_inbox = if text.starts_with("mbox:") {
+        let mbox_inbox = if name == "mbox" {
             Some(UserPath::parse(&format!("{}/inbox", path.trim_end_matches('/')), scope)?)
         } else {
             None

@@ -52,6 +52,9 @@ impl Config {
             let values = hook.url.iter().map(|url| &url.0).chain(&hook.secret);
             all.extend(values.map(|value| ("events.webhook", value)));
         }
+        all.extend(
+            self.search.extract.iter().flat_map(|entry| &entry.url).map(|url| ("search.extract", &url.0)),
+        );
         all.extend(self.api.tokens.iter().flat_map(|token| &token.token).map(|value| ("api.tokens", value)));
 
         let single = [
@@ -99,6 +102,7 @@ impl Config {
         }
         add(FileKind::Secret, "jmap.push.key", self.jmap.push.key.as_ref());
 
+        add(FileKind::Identity, "auth.gssapi.keytab", self.auth.gssapi.keytab.as_ref());
         add(FileKind::Authority, "relay.ca", self.relay.ca.as_ref());
         add(FileKind::Authority, "jmap.push.ca", self.jmap.push.ca.as_ref());
         add(FileKind::Authority, "search.ca", self.search.ca.as_ref());

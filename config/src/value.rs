@@ -433,6 +433,7 @@ choices! {
         ScramSha1 = "SCRAM-SHA-1",
         OauthBearer = "OAUTHBEARER",
         Xoauth2 = "XOAUTH2",
+        Gssapi = "GSSAPI",
     }
 }
 choices! {
@@ -457,6 +458,10 @@ choices! {
 choices! {
     /// The ways to use an account, under Dovecot's names.
     Service { Imap = "imap", Pop3 = "pop3", Sieve = "sieve", Jmap = "jmap", Lmtp = "lmtp", Lda = "lda" }
+}
+choices! {
+    /// The services to which a client logs in.
+    LoginService { Imap = "imap", Pop3 = "pop3", Sieve = "sieve", Jmap = "jmap", Submission = "submission" }
 }
 choices! {
     /// How the connection to a relay is encrypted.

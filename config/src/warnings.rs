@@ -15,7 +15,21 @@ impl Config {
                 ));
             }
         }
+        warnings.extend(self.unserved_sources());
         warnings
+    }
+
+    /// The virtual mailboxes that lack the messages of another one.
+    pub fn unserved_sources(&self) -> Vec<String> {
+        let all = &self.mail.r#virtual;
+        let warning = |mailbox: &crate::VirtualMailbox| {
+            let source = &mailbox.flattened(all).virtual_source(all)?.name;
+            Some(format!(
+                "the virtual mailbox {} lacks the messages of {source}: a virtual source must be the only one",
+                mailbox.name
+            ))
+        };
+        all.iter().filter_map(warning).collect()
     }
 
     /// The periods that destroy mail after some minutes, where months may be meant. The verdict shows these too.

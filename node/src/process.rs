@@ -16,6 +16,7 @@ use crate::edge;
 use crate::frontend::key_files::KeyFiles;
 use crate::server::admin::CommandRunner;
 use crate::server::privileges::{self, RunAs};
+use crate::server::rehearsal::{self, Scratch};
 use crate::server::sockets::{self, Sockets};
 use crate::server::{Misconfigured, Stop, backup_options, follow_settings, reload_socket};
 use crate::settings::node_file::NodeFile;
@@ -23,11 +24,13 @@ use crate::telemetry::{activity, logging};
 use crate::volume::{claim, startup_check};
 
 /// Whom a full node serves.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Audience {
     Everybody,
     /// Only commands, and it makes no backup. This is for the restore of a lost site.
     Operator,
+    /// Only `roost rehearse`, which has put the stores on overlays.
+    Rehearsal(Scratch),
 }
 
 /// Runs a node until it is told to stop. `watcher` runs on a thread of its own, inside the sandbox.
@@ -48,27 +51,21 @@ pub fn run(
     }
 
     let silent = startup_check::log_if_unresponsive(&file.own.mail.root)?;
-    sockets::prepare_directories(&file.own, run_as)?;
-    privileges::as_node(run_as, || startup_check::require_mounted(&file.own))??;
-    follow_settings::take_before_start(&file, run_as).map_err(Misconfigured::of)?;
-
-    let mut config = file.load().map_err(Misconfigured::of_all)?;
-    logging::set_level(config.log.level);
-    if audience == Audience::Operator {
-        config.listen = config::Listen { peer: config.listen.peer, ..config::Listen::default() };
-        config.backup.every = None;
-    }
-
-    // Root creates no directory that only the site's settings name.
-    if config.backup.to == file.own.backup.to {
-        backup_options::prepare_directory(&config, run_as);
-    } else {
-        privileges::as_node(run_as, || backup_options::prepare_directory(&config, None))?;
-    }
+    let config = match &audience {
+        Audience::Rehearsal(scratch) => {
+            rehearsal::begin();
+            let config = scratch.isolate(file.load().map_err(Misconfigured::of_all)?);
+            sockets::prepare_directories(&config, run_as).map(|()| config)?
+        }
+        Audience::Everybody | Audience::Operator => prepare_site(&file, &audience, run_as)?,
+    };
 
     let config_file = file.path.clone();
     let keys = file.copy_keys(&config).into();
-    let sockets = Sockets { keys, file: Some(file), ..Sockets::bind(&config, run_as)? };
+    let file = (!matches!(audience, Audience::Rehearsal(_))).then_some(file);
+    let sockets = Sockets { keys, file, ..Sockets::bind(&config, run_as)? };
+
+    privileges::start_passwd_reader(&config).map_err(Misconfigured::of)?;
     let pam_services = config.auth.pam_services();
     if !pam_services.is_empty() {
         pam::start(&pam_services).context("cannot start the PAM helper")?;
@@ -92,6 +89,28 @@ pub fn run(
     // Reads from a hung file server must not block the exit. Everything committed is already on disk.
     runtime.shutdown_timeout(Duration::from_secs(5));
     outcome
+}
+
+/// Creates the node's directories, and returns its configuration with the site's newest settings.
+fn prepare_site(file: &NodeFile, audience: &Audience, run_as: Option<RunAs>) -> Result<Config> {
+    sockets::prepare_directories(&file.own, run_as)?;
+    privileges::as_node(run_as, || startup_check::require_mounted(&file.own))??;
+    follow_settings::take_before_start(file, run_as).map_err(Misconfigured::of)?;
+
+    let mut config = file.load().map_err(Misconfigured::of_all)?;
+    logging::set_level(config.log.level);
+    if *audience == Audience::Operator {
+        config.listen = config::Listen { peer: config.listen.peer, ..config::Listen::default() };
+        config.backup.every = None;
+    }
+
+    // Root creates no directory that only the site's settings name.
+    if config.backup.to == file.own.backup.to {
+        backup_options::prepare_directory(&config, run_as);
+    } else {
+        privileges::as_node(run_as, || backup_options::prepare_directory(&config, None))?;
+    }
+    Ok(config)
 }
 
 /// Runs an edge or an arbiter.
@@ -131,6 +150,8 @@ fn confined_runtime(
     run_as: Option<RunAs>,
     watcher: Option<fn()>,
 ) -> Result<Runtime> {
+    let read = |path: &Path| auth::passdb::decode_text(&keys.read(&DiskFs::new(), path).unwrap_or_default());
+
     // A program that the node started itself would inherit its restrictions.
     let needs_helper = config.node.sandbox != Some(false) || owners::first_valid_uid(config).is_some();
     privileges::become_node(config, run_as, || {
@@ -138,10 +159,12 @@ fn confined_runtime(
             crate::integrations::programs::helper::start(config)
                 .context("cannot start the program helper")?;
         }
+        if needs_helper && uses_kerberos(config, &read) {
+            pam::kerberos::start_supervisor().context("cannot start the Kerberos helper")?;
+        }
         Ok(())
     })?;
 
-    let read = |path: &Path| auth::passdb::decode_text(&keys.read(&DiskFs::new(), path).unwrap_or_default());
     crate::sandbox::confine(config, config_file, &read)
         .context("cannot enter the sandbox")
         .map_err(Misconfigured::of)?;
@@ -155,4 +178,18 @@ fn confined_runtime(
         std::thread::Builder::new().name("watcher".into()).spawn(watcher)?;
     }
     Ok(Builder::new_multi_thread().enable_all().build()?)
+}
+
+fn uses_kerberos(config: &Config, read: &dyn Fn(&Path) -> String) -> bool {
+    let binds = |entry: &config::PassdbEntry| {
+        let text = entry.dovecot_file.as_deref().map(read).unwrap_or_default().to_ascii_lowercase();
+        // An included file can have the setting too.
+        let has_setting =
+            |line: &str| ["sasl_bind", "!include"].iter().any(|word| line.trim_start().starts_with(word));
+        entry.driver == config::Driver::Ldap
+            && (entry.settings.contains_key("sasl_bind") || text.lines().any(has_setting))
+    };
+
+    let auth = &config.auth;
+    auth.gssapi.keytab.is_some() || auth.passdb.iter().chain(auth.userdb.iter()).any(binds)
 }

@@ -70,10 +70,11 @@ impl DatabaseProcess {
     }
 
     /// Only `cn=roost,o=mail` may search. A bind with an empty password succeeds, as in Active Directory.
+    /// Its start runs the shell commands in the file `environment`.
     pub fn slapd(entries: &str) -> Option<Self> {
         let mut server = Self::new(
             "/usr/sbin/slapd",
-            "exec /usr/sbin/slapd -d 0 -f slapd.conf -h ldap://127.0.0.1:$PORT",
+            "test ! -e environment || . ./environment; exec /usr/sbin/slapd -d 0 -f slapd.conf -h ldap://127.0.0.1:$PORT",
             None,
         )?;
         let schemas = ["core", "cosine", "inetorgperson"]

@@ -27,6 +27,8 @@ pub mod fuzz;
 #[cfg(feature = "harness")]
 mod line_client;
 #[cfg(feature = "harness")]
+pub mod mail;
+#[cfg(feature = "harness")]
 pub mod process;
 #[cfg(feature = "harness")]
 pub mod proxy;

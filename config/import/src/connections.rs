@@ -16,16 +16,14 @@ struct Database {
 }
 
 impl Imported {
-    /// Adds a finding for each database that cannot be used, and for what keeps its first users out. `become_user` is called with `node.run_as`, after the
+    /// Adds a finding for each database that cannot be used, and for what keeps its first users out. `become_user` is called to drop root, after the
     /// files that only root may read have been read.
-    pub fn try_connections(&mut self, become_user: impl FnOnce(&str) -> io::Result<()>) -> io::Result<()> {
+    pub fn try_connections(&mut self, become_user: impl FnOnce(&Config) -> io::Result<()>) -> io::Result<()> {
         // Invalid settings have their findings already.
         let Ok(config) = config::load(&self.toml, Path::new("/roost.toml")) else { return Ok(()) };
         let databases = open_all(&config);
         let trial = Trial::open(&config);
-        if let Some(user) = &config.node.run_as {
-            become_user(user)?;
-        }
+        become_user(&config)?;
 
         let runtime = tokio::runtime::Runtime::new()?;
         let _context = runtime.enter();

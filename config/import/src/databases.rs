@@ -46,9 +46,52 @@ impl Importer {
 
         self.inline_oauth2();
         self.master_rights();
+        self.ldap_defaults();
+        self.director();
     }
 
-    fn passdbs(&self) -> impl Iterator<Item = &Table> {
+    pub(crate) fn database_entries(&mut self) -> impl Iterator<Item = &mut Table> {
+        let auth = self.out.get_mut("auth").and_then(|auth| auth.as_table_mut()).into_iter().flatten();
+        let lists = auth.filter(|(key, _)| ["passdb", "userdb"].contains(&key.as_str()));
+        lists.filter_map(|(_, list)| list.as_array_mut()).flatten().filter_map(|entry| entry.as_table_mut())
+    }
+
+    /// Writes out the defaults of Dovecot 2.3 that differ from Roost's.
+    fn ldap_defaults(&mut self) {
+        let has_static = self.userdbs().any(|entry| entry.text_at("driver") == Some("static"));
+        for entry in self.database_entries().filter(|entry| entry.text_at("driver") == Some("ldap")) {
+            let file = dovecot_file(entry);
+            let lacks = |entry: &Table, key: &str| entry.at(key).is_none() && file.get(key).is_none();
+            // A static userdb finds its recipients through this search.
+            if has_static
+                && !lacks(entry, "auth_bind_userdn")
+                && !lacks(entry, "base")
+                && lacks(entry, "pass_filter")
+            {
+                entry.put("pass_filter", "(&(objectClass=posixAccount)(uid=%u))");
+            }
+            if entry.contains_key("dovecot_file")
+                && lacks(entry, "user_attrs")
+                && !lacks(entry, "user_filter")
+            {
+                entry.put("user_attrs", "homeDirectory=home,uidNumber=uid,gidNumber=gid");
+            }
+        }
+    }
+
+    /// A director only forwards, which an edge or a load balancer does instead.
+    fn director(&mut self) {
+        self.is_director = self.conf.get("director_servers").is_some() && self.passdbs().next().is_none();
+        if self.is_director {
+            self.unsupported(
+                "director_servers",
+                "this is a director, which has no mail. Import on a backend, and make this host an edge with \
+                 `roost invite edge`; see \"Several backends\" in docs/migrate/switching.md",
+            );
+        }
+    }
+
+    pub(crate) fn passdbs(&self) -> impl Iterator<Item = &Table> {
         let entries = self.out.at("auth.passdb").and_then(|entries| entries.as_array());
         entries.into_iter().flatten().filter_map(|entry| entry.as_table())
     }
@@ -109,6 +152,11 @@ impl Importer {
             "sql" => self.inline_sql(block, &mut entry)?,
             "ldap" => self.inline_ldap(block, &mut fields, &mut entry),
             "pam" | "passwd" => self.system_users(block, &args, &mut entry)?,
+            "shadow" => {
+                self.note("passdb shadow", "PAM checks these passwords now, with /etc/pam.d/roost");
+                entry.put("driver", "pam");
+                self.system_users(block, &args, &mut entry)?
+            }
             "static" => {
                 fields.settings.extend(pairs(&args));
                 if block.kind == "passdb" {
@@ -174,7 +222,7 @@ impl Importer {
         Ok(())
     }
 
-    fn lua_users(&self, block: &mut Block, args: &str, entry: &mut Table) -> Result<(), String> {
+    fn lua_users(&mut self, block: &mut Block, args: &str, entry: &mut Table) -> Result<(), String> {
         let mut settings =
             Block { settings: [pairs(args), block.take_pairs("lua_settings")].concat(), ..Block::default() };
         let path = self.absolute(
@@ -191,6 +239,13 @@ impl Importer {
                 || ["dovecot.http", "popen", "os.execute"].iter().any(|call| line.contains(call))
         };
         if script.lines().filter_map(|line| line.split("--").next()).any(is_foreign) {
+            if let Some(url) = login_service_in(&script).filter(|_| block.kind == "passdb") {
+                entry.put("driver", "http");
+                entry.put("url", url);
+                let advice = "the http driver calls its web service instead. If that has a private certificate, set tls_ca_cert_file";
+                self.unsupported("passdb lua", advice);
+                return Ok(());
+            }
             return Err(
                 "its script uses modules or programs, so its users cannot log in; see docs/features/lua.md"
                     .to_owned(),
@@ -244,6 +299,14 @@ impl Importer {
         }
         Ok(())
     }
+}
+
+/// The URL in a script that sends the same request as the `http` driver, as mailcow's does.
+fn login_service_in(script: &str) -> Option<&str> {
+    let is_alike = ["username", "password", "real_rip", "success"].iter().all(|field| script.contains(field));
+    let url =
+        script.split(['"', '\'']).find(|text| text.starts_with("https://") || text.starts_with("http://"));
+    url.filter(|_| is_alike)
 }
 
 fn passdb_rules(block: &mut Block, has_next: bool, entry: &mut Table) -> Result<(), String> {

@@ -85,7 +85,7 @@ impl Importer {
         let mut entry = table([("driver", "sql")]);
         entry.put("url", self.sql_urls(block)?);
         for map in block.blocks.iter_mut().filter(|map| map.kind == "map") {
-            let mut row = table([("pattern", map.name.as_str())]);
+            let mut row = table([("pattern", map.take("pattern").unwrap_or_else(|| map.name.clone()))]);
             row.put_some("table", map.take("sql_table"));
             row.put_some("username_field", map.take("username_field"));
             row.put_some("value_field", map.take_blocks("value_field").pop().map(|field| field.name));

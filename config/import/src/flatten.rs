@@ -26,6 +26,23 @@ const OF_ONE_PROTOCOL: [&str; 12] = [
 ];
 
 impl Importer {
+    /// Dovecot still takes `imaps` and `pop3s` of version 1. Alone, each turns its protocol on without the plain port.
+    fn replace_old_protocols(&mut self) {
+        for protocol in ["imap", "pop3"] {
+            let Some(at) = self.protocols.iter().position(|on| on.strip_suffix('s') == Some(protocol)) else {
+                continue;
+            };
+            self.protocols.remove(at);
+            if !self.protocols.iter().any(|on| on == protocol) {
+                self.protocols.push(protocol.to_owned());
+                self.conf
+                    .child("service", &format!("{protocol}-login"))
+                    .child("inet_listener", protocol)
+                    .set("port", "0");
+            }
+        }
+    }
+
     pub(crate) fn flatten(&mut self) {
         self.is_2_4 = self.conf.take_any(&["dovecot_config_version", "dovecot_storage_version"]).is_some();
         normalize(&mut self.conf);
@@ -35,6 +52,7 @@ impl Importer {
             self.conf.set("protocols", "imap pop3 lmtp");
         }
         self.protocols = self.conf.take_list("protocols");
+        self.replace_old_protocols();
         let global = self.conf.take_list("mail_plugins");
         self.plugins.extend(
             global.iter().flat_map(|plugin| PROTOCOLS.map(|protocol| (plugin.clone(), protocol.to_owned()))),

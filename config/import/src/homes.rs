@@ -74,7 +74,7 @@ impl Importer {
         let root = common
             .or(default.or(homes.first().map(|(home, _)| *home)).map(|path| root_above(path, None, stores)));
         let root = root.or_else(|| self.root_of_scripts());
-        let root = if self.has_own_uids(&rows) {
+        let root = if self.has_own_uids(&rows, root.as_deref()) {
             Some(self.use_own_uids(&global, root.as_deref()))
         } else {
             let owner = self.run_as(&rows, &global, root.as_deref());
@@ -252,8 +252,23 @@ fn known_rows(entry: &Table) -> Vec<Row> {
         .collect()
 }
 
+/// What a database's settings say about the fields that it returns, in lower case.
+pub(crate) fn database_text(entry: &Table) -> String {
+    let file = dovecot_file(entry);
+    let value = |key: &&str| entry.text_at(key).or(file.get(key)).unwrap_or_default().to_ascii_lowercase();
+    let texts = ["user_query", "password_query", "user_attrs", "pass_attrs"].iter().map(value);
+    // What follows the columns only chooses the row.
+    texts.map(|text| text.split(" from ").next().unwrap_or_default().to_owned() + "\n").collect()
+}
+
 /// The lines of a passwd-file, or of the first domains' files.
 pub(crate) fn passwd_text(entry: &Table) -> String {
+    let paths = passwd_paths(entry);
+    let texts = paths.iter().filter_map(|path| dovecot_conf::read_text(path, &read_file).ok());
+    texts.collect::<Vec<_>>().join("\n")
+}
+
+pub(crate) fn passwd_paths(entry: &Table) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> = entry.text_at("path").map(PathBuf::from).into_iter().collect();
     let pattern = entry.text_at("path_pattern").and_then(Template::of_user);
     if let Some(pattern) = pattern {
@@ -262,9 +277,7 @@ pub(crate) fn passwd_text(entry: &Table) -> String {
         let domains = std::fs::read_dir(directory).into_iter().flatten().flatten().take(SAMPLE_USERS);
         paths.extend(domains.map(|domain| path(&domain.file_name().to_string_lossy()).into()));
     }
-
-    let texts = paths.iter().filter_map(|path| dovecot_conf::read_text(path, &read_file).ok());
-    texts.collect::<Vec<_>>().join("\n")
+    paths
 }
 
 /// Whether a database finds a user by the local part alone.
@@ -328,6 +341,11 @@ fn root_above(home: &str, user: Option<&String>, location: Option<&MailLocation>
     let store = |user| location?.root.expand(home.as_ref(), user).filter(|store| store.starts_with(home));
     if home.contains('%') || store("one@domain") == store("other@domain") {
         fixed_part(home, user)
+    } else if let Some(store) =
+        store("%u@%d").filter(|_| Path::new(home).metadata().is_ok_and(|found| found.uid() == 0))
+    {
+        // The node could not write to such a home, which may be an SFTP jail.
+        fixed_part(&store.to_string_lossy(), None)
     } else {
         home.into()
     }

@@ -7,6 +7,10 @@ use crate::Importer;
 use crate::output::{Put as _, table};
 use crate::values::text;
 
+/// The older names of the pipe backend's settings.
+const MAIL_BACKEND: [(&str, &str); 4] =
+    [("sendmail", ""), ("sendmail_args", "_args"), ("spam", "_spam_arg"), ("notspam", "_notspam_arg")];
+
 impl Importer {
     pub(crate) fn imap_events(&mut self) {
         self.antispam();
@@ -70,6 +74,12 @@ impl Importer {
             return self.drop_unused("antispam");
         }
 
+        for (old, new) in MAIL_BACKEND {
+            if let Some(value) = self.conf.take(&format!("antispam_mail_{old}")) {
+                self.conf.set(&format!("antispam_pipe_program{new}"), value);
+            }
+        }
+
         let appends = self.conf.take_flag("antispam_allow_append_to_spam") == Some(true);
         let mut list = |name: &str| -> Vec<String> {
             let mut take =
@@ -87,6 +97,10 @@ impl Importer {
             ["", "_arg", "_spam_arg", "_notspam_arg"].map(|ending| list(&format!("pipe_program{ending}")));
         let [spam, trash] = [list("spam"), list("trash")]
             .map(|names| names.iter().map(|name| self.mailbox_name(name)).collect::<Vec<_>>());
+        if program.is_empty() && self.conf.get("antispam_backend").is_none() {
+            // The plugin then does nothing.
+            return self.drop_unused("antispam");
+        }
         if program.is_empty() {
             return self.unsupported(
                 "antispam_backend",

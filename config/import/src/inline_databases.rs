@@ -56,7 +56,10 @@ impl Importer {
                 if driver == "pgsql" { ("postgres", "host") } else { (driver.as_str(), "socket") };
             let mut query: Vec<(String, String)> = server
                 .settings
-                .extract_if(.., |(key, _)| key.starts_with("ssl") && driver == "pgsql")
+                .extract_if(.., |(key, _)| {
+                    driver == "pgsql"
+                        && ["ssl", "target_session", "keepalives"].iter().any(|start| key.starts_with(start))
+                })
                 .collect();
             if self.inherited(&mut server, &driver, "ssl").is_some_and(|value| value != "no") {
                 query.push(("ssl-mode".to_owned(), "verify_identity".to_owned()));
@@ -99,6 +102,11 @@ impl Importer {
             ("deref", "settings.deref"),
         ] {
             entry.put_some(to, self.inherited(block, "ldap", from));
+        }
+
+        if let Some(mechanism) = self.inherited(block, "ldap", "auth_sasl_mechanisms") {
+            entry.put("settings.sasl_bind", "yes");
+            entry.put("settings.sasl_mech", mechanism);
         }
 
         for (from, to) in [("bind", "auth_bind"), ("starttls", "tls")] {

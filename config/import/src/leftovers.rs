@@ -25,7 +25,7 @@ const TRANSLATED_PLUGINS: &[&str] = &[
 ];
 /// Top-level settings of Dovecot 2.4 that the databases have read without taking them.
 const INHERITED: &str = "sql_driver sqlite_path passwd_file_path passdb_default_password_scheme *db_sql_*query \
-    *db_ldap_*filter passdb_ldap_bind* ldap_uris ldap_auth_dn* ldap_base ldap_scope ldap_deref ldap_starttls \
+    *db_ldap_*filter passdb_ldap_bind* ldap_uris ldap_auth_dn* ldap_auth_sasl_mechanisms ldap_base ldap_scope ldap_deref ldap_starttls \
     mysql_user mysql_password mysql_port mysql_dbname mysql_ssl redis_*";
 
 impl Importer {

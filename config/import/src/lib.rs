@@ -8,6 +8,7 @@
 //! - A finding names a setting, and never quotes a value that could be a password.
 #![expect(clippy::disallowed_methods, reason = "the import inspects local files and is not part of a node")]
 
+mod attachments;
 mod capabilities;
 mod connections;
 mod databases;
@@ -16,12 +17,14 @@ mod flatten;
 mod homes;
 mod imap_sieve;
 mod inline_databases;
+mod kerberos;
 mod leftovers;
 mod listeners;
 mod logins;
 mod mail;
 mod output;
 mod owners;
+mod programs;
 mod quota;
 mod replica;
 mod scripts;
@@ -116,6 +119,12 @@ struct Importer {
     plugins: BTreeSet<(String, String)>,
     /// Whether LMTP creates missing mailboxes. `dovecot-lda` can have another setting.
     lmtp_creates_mailboxes: bool,
+    /// The user of Dovecot's auth process.
+    passwd_user: String,
+    /// Whether Dovecot keeps the capitals in a name.
+    keeps_case: bool,
+    /// True for a director that has no users of its own.
+    is_director: bool,
 }
 
 pub fn import(file: &Path, options: &ImportOptions) -> Result<Imported, ConfError> {
@@ -134,25 +143,46 @@ pub fn import(file: &Path, options: &ImportOptions) -> Result<Imported, ConfErro
     importer.flatten();
     importer.tls();
     importer.relay();
+    importer.post_login();
+    importer.sieve_sockets();
+    importer.passwd_user = importer.auth_user();
     importer.listeners();
     importer.logins();
     importer.databases();
     importer.local_hosts();
+    importer.kerberos();
     importer.mail();
+    importer.passwd_reader();
+    importer.names_with_capitals();
     importer.capabilities();
     importer.quota();
     importer.scripts();
     importer.search_and_push();
+    importer.extractors();
     let replica = importer.replica();
     importer.leftovers();
 
     let body = output::render(&importer.out);
-    importer.validate(&body);
+    if !importer.is_director {
+        importer.validate(&body);
+    }
     importer.findings.sort_by_key(|finding| finding.impact);
     Ok(Imported {
         toml: output::with_comments(&file, &(body + &replica), &importer.findings),
         findings: importer.findings,
     })
+}
+
+/// The drivers of the passdbs that check ordinary users. Empty if the configuration cannot be read.
+pub fn passdb_drivers(file: &Path) -> Vec<String> {
+    let blocks = dovecot_conf::read_config(file, &read_file).unwrap_or_default().take_blocks("passdb");
+    let is_special = |block: &Block| {
+        ["master", "deny", "passdb_master", "passdb_deny"].iter().any(|key| block.get(key) == Some("yes"))
+    };
+    let driver = |block: &Block| {
+        block.get("driver").or(block.get("passdb_driver")).unwrap_or(&block.name).to_ascii_lowercase()
+    };
+    blocks.iter().filter(|block| !is_special(block)).map(driver).collect()
 }
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
@@ -188,6 +218,10 @@ impl Importer {
         let errors: Vec<String> = match config::load(text, Path::new("/roost.toml")) {
             Err(errors) => errors.into_iter().map(|error| error.message).collect(),
             Ok(config) => {
+                for loss in config.unserved_sources() {
+                    self.unsupported("mail.virtual", loss);
+                }
+
                 let auth::Options { passdbs, masters, userdbs, .. } = config.auth_options([0; 32]);
                 let databases = [passdbs, masters, userdbs].concat().into_iter().filter_map(|(driver, _)| {
                     let auth::PassdbOptions::External(options) = driver else { return None };

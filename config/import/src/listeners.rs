@@ -31,6 +31,11 @@ const PRIVATE_NETWORKS: [&str; 4] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0
 const INTERNAL: &str = "aggregator anvil auth-worker config dict dict-async dict-expire director dns-client dns_client \
     imap-hibernate indexer indexer-worker ipc log old-stats replicator ssl-params submission";
 
+/// `/var/run` is a link to `/run`.
+fn in_run(path: &Path) -> std::path::PathBuf {
+    path.strip_prefix("/var/run").map_or_else(|_| path.to_owned(), |rest| Path::new("/run").join(rest))
+}
+
 impl Importer {
     pub(crate) fn tls(&mut self) {
         // Without protocols, Dovecot only checks passwords for an MTA.
@@ -206,7 +211,8 @@ impl Importer {
         entry.put_some("user", listener.take("user"));
         entry.put_some("group", listener.take("group"));
         // Dovecot creates this directory at each start.
-        entry.put_some("create_directory", Path::starts_with(&path, &self.base_dir).then_some(true));
+        let is_inside = in_run(&path).starts_with(in_run(&self.base_dir));
+        entry.put_some("create_directory", is_inside.then_some(true));
         self.out.push(&format!("listen.{key}"), entry);
     }
 

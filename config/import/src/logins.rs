@@ -41,6 +41,8 @@ impl Importer {
 
         self.out
             .put("auth.master_separator", self.conf.take("auth_master_user_separator").unwrap_or_default());
+        let is_lowered = |format: &str| format.contains("%L") || format.contains("lower");
+        self.keeps_case = self.conf.get("auth_username_format").is_some_and(|format| !is_lowered(format));
         self.out.put_some(
             "auth.username_format",
             self.conf.take("auth_username_format").filter(|format| changes_names(format)),
@@ -54,8 +56,37 @@ impl Importer {
             self.out.put("auth.cache", format!("{}s", wanted.min(CACHE_MS_MAX) / 1000));
         }
 
+        // Dovecot's rule on plaintext passwords applies only to its own listeners.
+        self.out.put_some("auth.mta_decides_plaintext", self.out.at("listen.sasl").map(|_| true));
         self.networks();
         self.last_login();
+    }
+
+    /// Roost's names are in lower case. A store with capitals is found only if the database spells the name so.
+    pub(crate) fn names_with_capitals(&mut self) {
+        let are_files = self.passdbs().all(|entry| entry.text_at("driver") == Some("passwd-file"));
+        if !self.keeps_case || are_files {
+            return;
+        }
+        self.note(
+            "auth_username_format",
+            "names are looked up in lower case; `roost rehearse` finds the users whom that affects",
+        );
+        let Some(root) = self.out.text_at("mail.root") else { return };
+
+        let has_capital = |path: &&std::path::PathBuf| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            name.contains(|letter: char| letter.is_ascii_uppercase())
+                && !name.starts_with('.')
+                && !["Maildir", "Mail"].contains(&&*name)
+        };
+        if let Some(path) = crate::owners::directories_below(root.as_ref(), 2).iter().find(has_capital) {
+            let text = format!(
+                "{} has capitals, and is found only if the userdb returns that spelling as `user`",
+                path.display()
+            );
+            self.unsupported("auth_username_format", text);
+        }
     }
 
     fn networks(&mut self) {

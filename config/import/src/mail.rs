@@ -172,10 +172,13 @@ impl Importer {
             ("quota_max_mail_size", "limits.message_size", size),
             ("quota_mail_size", "limits.message_size", size),
             ("lmtp_save_to_detail_mailbox", "lmtp.detail_mailbox", flag),
+            ("lda_original_recipient_header", "lmtp.original_recipient_header", text),
             ("lda_mailbox_autocreate", "lmtp.create_mailboxes", flag),
             ("lda_mailbox_autosubscribe", "lmtp.subscribe_mailboxes", flag),
         ]);
 
+        self.out
+            .put_some("lmtp.detail_mailbox_for_deliver", self.out.at("lmtp.detail_mailbox").map(|_| false));
         if self.out.at("lmtp.create_mailboxes").is_some() && !self.lmtp_creates_mailboxes {
             self.out.put("lmtp.create_detail_mailboxes", false);
         }

@@ -4,6 +4,7 @@ use dovecot_conf::Block;
 use toml::Table;
 
 use crate::Importer;
+use crate::homes::{database_text, passwd_text};
 use crate::output::Put as _;
 use crate::values::{bytes, flag, number, size, text, words};
 
@@ -12,10 +13,11 @@ impl Importer {
         if self.out.at("listen.quota_policy").is_some() {
             self.policy_actions();
         }
-        if !self.has_plugin("quota") {
+        if !self.has_plugin("quota") || !self.has_quota_root() {
             // Roost would otherwise enforce limits from the user database and from maildirsize.
             for entry in self.userdbs() {
                 entry.put("override_fields.quota_storage_size", "0");
+                entry.put("override_fields.quota_message_count", "0");
             }
             return self.drop_unused("quota");
         }
@@ -68,6 +70,21 @@ impl Importer {
         for (key, line) in self.take_numbered("quota_warning") {
             self.warning(&key, &words(&line));
         }
+    }
+
+    /// Without a root, Dovecot enforces no rule. A user's own fields can have the root.
+    fn has_quota_root(&mut self) -> bool {
+        let names_root = |entry: &mut Table| {
+            let text = database_text(entry) + &passwd_text(entry);
+            let mut rests = ["userdb_quota", "as quota", "=quota"]
+                .into_iter()
+                .flat_map(|start| text.split(start).skip(1));
+            rests.any(|rest| !rest.starts_with('_'))
+                || entry.text_at("driver").is_some_and(|driver| ["dict", "lua"].contains(&driver))
+        };
+        self.conf.get("quota").is_some_and(|root| !root.is_empty())
+            || self.conf.blocks.iter().any(|block| block.kind == "quota")
+            || self.userdbs().any(names_root)
     }
 
     fn policy_actions(&mut self) {

@@ -29,7 +29,18 @@ impl Importer {
             && !self.loads("lmtp", "sieve")
             && self.protocols.iter().any(|on| on == "lmtp")
         {
-            self.note("sieve", "the plugin was loaded only for dovecot-lda; scripts now also run for LMTP");
+            // A socket of its own shows that the MTA uses LMTP.
+            let is_used = self
+                .out
+                .at("listen.lmtp")
+                .and_then(|list| list.as_array())
+                .is_some_and(|list| list.len() > 1);
+            let impact = if is_used { crate::Impact::Unsupported } else { crate::Impact::Note };
+            self.report(
+                impact,
+                "sieve",
+                "the plugin was loaded only for dovecot-lda; scripts now also run for LMTP",
+            );
         }
 
         self.script_locations();
@@ -49,6 +60,13 @@ impl Importer {
             );
         }
         self.out.put("sieve.submission", host.as_deref().unwrap_or("127.0.0.1:25"));
+
+        let values: Vec<_> =
+            self.conf.settings.extract_if(.., |(key, _)| key.starts_with("sieve_env_")).collect();
+        let values = values.into_iter().map(|(key, value)| (key.replacen("sieve_env_", "", 1), value));
+        for (name, value) in values.chain(self.conf.take_pairs("sieve_environment")) {
+            self.out.put(&format!("sieve.environment.{name}"), value);
+        }
 
         let protected = self.conf.take_list("sieve_editheader_protected");
         self.out.put_some("sieve.protected_headers", Some(protected).filter(|names| !names.is_empty()));
@@ -108,6 +126,12 @@ impl Importer {
     }
 
     fn personal_scripts(&mut self, location: Option<String>) {
+        // A home is absolute, so a slash before it changes nothing.
+        let location = location.map(|text| {
+            let rest =
+                text.strip_prefix('/').filter(|rest| rest.starts_with("%h") || rest.starts_with("%Lh"));
+            rest.unwrap_or(&text).to_owned()
+        });
         match location.as_deref().map(|location| config::PersonalScripts::parse(location, None)) {
             Some(Err(_)) => self.unsupported(
                 "sieve",
@@ -239,7 +263,7 @@ impl Importer {
                         self.unsupported(&label, "scripts that require this extension do not run")
                     }
                     (false, false, true) if key == "sieve_extensions" => {
-                        self.unsupported(&label, "a user's script that requires this extension does not run; `roost rehearse` names those users")
+                        self.out.push("sieve.user_extensions", name.trim_start_matches('+'))
                     }
                     _ => {}
                 }

@@ -78,6 +78,11 @@ impl Importer {
         let is_explicit = block.take_flag(key).or(self.conf.take_flag(key));
         self.out.put("acl.explicit_inbox", is_explicit.unwrap_or(false));
 
+        if block.get("subscriptions").is_none_or(|value| value.eq_ignore_ascii_case("yes")) {
+            self.out.put("acl.adopt_owners_subscriptions", true);
+            self.note(label, "users keep their subscriptions to the mailboxes that are shared with them by name, but not by group");
+        }
+
         NamespaceLocation::of(&mut block).put_private_seen(&mut self.out, "acl.");
         self.check_namespace(&block, label);
         self.note(

@@ -75,10 +75,10 @@ fn each_loss_is_named_with_its_consequence_and_without_its_value() {
     for (more, expected) in [
         ("invented = hunter2", "invented: Roost has no equivalent"),
         ("mail_plugins = mail_crypt;plugin {;mail_crypt_global_private_key = hunter2;}", "PEM files"),
-        ("mail_plugins = $mail_plugins fts;plugin {;fts_tika = hunter2;}", "attachments"),
+        ("mail_plugins = $mail_plugins fts;plugin {;fts_decoder = hunter2;}", "attachments"),
         ("namespace {;prefix = Virtual.;location = virtual:~/virtual;}", "virtual mailboxes"),
         ("auth_ssl_require_client_cert = yes", "not enforced"),
-        ("auth_mechanisms = plain gssapi", "gssapi"),
+        ("auth_mechanisms = plain ntlm", "ntlm"),
         ("protocols = $protocols submission", "submission"),
         ("remote 10.0.0.0/8 {;ssl = required;}", "remote 10.0.0.0/8: ssl"),
         ("protocol imap {;passdb {;driver = pam;};}", "protocol imap: passdb"),
@@ -167,11 +167,48 @@ fn a_plugin_applies_only_where_it_was_loaded() {
     assert!(config.sieve.run_personal && !with("").0.sieve.run_personal);
 
     assert!(config.quota.limits_deliveries);
-    assert!(!with("protocol imap {;mail_plugins = quota;}").0.quota.limits_deliveries);
+    assert!(
+        !with("protocol imap {;mail_plugins = quota;};plugin {;quota = count;}").0.quota.limits_deliveries
+    );
     for (protocol, creates) in [("lda", false), ("lmtp", true)] {
         let lmtp = with(&format!("protocol {protocol} {{;lda_mailbox_autocreate = yes;}}")).0.lmtp;
         assert_eq!((lmtp.create_mailboxes, lmtp.create_detail_mailboxes), (true, creates));
     }
+}
+
+#[test]
+fn kerberos_tika_and_shadow_are_translated() {
+    let (config, unsupported) = with(
+        "auth_mechanisms = plain gssapi;auth_krb5_keytab = /etc/mail.keytab;mail_plugins = fts;\
+         plugin {;fts_tika = http://127.0.0.1:9998/tika/;};passdb {;driver = shadow;}",
+    );
+    assert_eq!(unsupported, "");
+    assert_eq!(config.auth.gssapi.keytab, Some("/etc/mail.keytab".into()));
+    assert!(config.search.extract.iter().any(|entry| entry.url.is_some()));
+    assert!(config.auth.passdb.iter().any(|entry| entry.driver == config::Driver::Pam));
+}
+
+#[test]
+fn old_and_unusual_spellings_mean_what_they_do_in_dovecot() {
+    let (config, unsupported) = with(
+        "protocols = imaps;ssl = yes;ssl_cert = </c;ssl_key = </k;mail_location = Maildir:~/Folders;mail_plugins = sieve;\
+         plugin {;sieve = /%Lh/sieve/main.sieve;};service auth {;unix_listener /var/run/dovecot/chat {;mode = 0666;};}",
+    );
+    assert_eq!(unsupported, "");
+    assert!(config.listen.imap.is_empty() && !config.listen.imaps.is_empty());
+    assert!(config.mail.location.is_some() && config.sieve.personal.is_some());
+    assert!(config.listen.sasl[0].create_directory);
+}
+
+#[test]
+fn sieve_that_starts_to_run_for_lmtp_is_reported() {
+    let lda = "protocols = imap lmtp;protocol lda {;mail_plugins = sieve;}";
+    assert_eq!(with(lda).1, "");
+    assert!(
+        with(&format!("{lda};service lmtp {{;unix_listener /mta/lmtp {{;mode = 0666;}};}}"))
+            .1
+            .contains("LMTP")
+    );
 }
 
 #[test]

@@ -18,6 +18,8 @@ pub(crate) struct Trial {
     auth: Authenticator,
     /// The findings for lines that cannot be used, whose users are not listed.
     broken_files: Vec<Finding>,
+    /// The SCRAM mechanisms that Dovecot has offered.
+    scram: Vec<&'static str>,
 }
 
 impl Trial {
@@ -27,11 +29,23 @@ impl Trial {
         let options = config.auth_options([0; 32]);
         let broken_files = broken_files(&options);
         let auth = Authenticator::new(options, Arc::new(DiskFs::new()), Arc::new(NoStorage), &open).ok()?;
-        Some(Self { auth, broken_files })
+        let scram = config
+            .auth
+            .mechanisms
+            .iter()
+            .map(|mechanism| mechanism.name())
+            .filter(|name| name.starts_with("SCRAM"));
+        Some(Self { auth, broken_files, scram: scram.collect() })
     }
 
     pub(crate) async fn run(self) -> Vec<Finding> {
-        [self.try_users().await, self.broken_files].concat()
+        let users = self.try_users().await;
+        let offered = self.auth.mechanisms(true, true);
+        let lost = self.scram.iter().filter(|name| !offered.contains(name)).map(|name| {
+            let text = "it is not offered while any user's stored password does not support it";
+            Finding::new(Impact::Unsupported, &format!("auth_mechanisms: {name}"), text)
+        });
+        [users, lost.collect(), self.broken_files].concat()
     }
 
     /// Returns each fault once, with the first user who has it.

@@ -198,7 +198,8 @@ fn unsupported_settings_are_refused_with_advice() {
     );
     refused("[listen]\nsasl = [\"0.0.0.0:12345\"]\n", 2, &["passwords", "127.0.0.1"]);
     refused("[acl]\nprefix = \"a/b\"\n", 2, &["one level"]);
-    refused("[auth]\nmechanisms = [\"PLAIN\", \"GSSAPI\"]\n", 2, &["GSSAPI", "\"PLAIN\", \"LOGIN\""]);
+    refused("[auth]\nmechanisms = [\"PLAIN\", \"NTLM\"]\n", 2, &["NTLM", "\"PLAIN\", \"LOGIN\""]);
+    refused("[auth]\nmechanisms = [\"PLAIN\", \"GSSAPI\"]\n", 2, &["auth.gssapi.keytab"]);
     refused("[[auth.passdb]]\ndriver = \"radius\"\n", 2, &["radius", "passwd-file"]);
     refused("[[auth.passdb]]\ndriver = \"ldap\"\n", 1, &["needs url or dovecot_file"]);
     refused("[auth]\nusername_format = \"x%u\"\n", 2, &["unchanged"]);

@@ -26,6 +26,9 @@ section! {
         /// With false, bob's INBOX appears as shared/bob@example.org, which is Dovecot's default. Must be the same
         /// on all nodes and at all sites.
         explicit_inbox: bool = true,
+        /// Whether the adoption of a store subscribes the users in a mailbox's ACL to it, if its owner is subscribed.
+        /// Dovecot keeps their subscriptions in the owner's list if its shared namespace has subscriptions = yes.
+        adopt_owners_subscriptions: bool = false,
         /// Whether each user of a shared mailbox has a \Seen of their own. Must be the same on all nodes and at
         /// all sites.
         private_seen: bool = false,

@@ -32,7 +32,7 @@ use crate::section::{Tables, section};
 
 pub use acl::{Acl, PublicNamespace};
 pub use api::{Api, ApiToken};
-pub use auth::{Auth, PassdbEntry};
+pub use auth::{Auth, Gssapi, PassdbEntry, PostLogin};
 pub use backup::{Backup, BackupDestination, BackupKeep};
 pub use cluster::{Cluster, ClusterTls, Member};
 pub use dict::{Dict, DictMap};
@@ -51,8 +51,8 @@ pub use quota::{Quota, QuotaWarning};
 pub use relay::Relay;
 pub use replication::{Replication, ReplicationSite, ReplicationUsers};
 pub use retention::Retention;
-pub use search::Search;
-pub use sieve::{ImapSieve, ScoreHeader, Sieve};
+pub use search::{Extractor, Search};
+pub use sieve::{ImapSieve, ScoreHeader, Sieve, SieveProgram};
 pub use tls::{Sni, Tls};
 
 section! {

@@ -15,6 +15,7 @@ const WEIGHT_MAX: u16 = 1000;
 /// An edge would ignore these keys, and many of them restrict access.
 const NOT_ON_EDGES: &str = "mail dict replication quota lmtp sieve relay jmap search events retention acl lua api.tokens \
     backup log.audit log.activity cluster.tls.ca_key listen.lmtp listen.sasl listen.quota_policy listen.peer auth.passdb auth.userdb auth.master_separator \
+    auth.gssapi auth.post_login auth.mta_decides_plaintext node.passwd_user node.deliver_socket \
     auth.failure_delay auth.failure_delay_max auth.failure_forgive limits.connections_per_user limits.message_size \
     limits.user_searches limits.user_memory limits.user_read_rate limits.mailboxes limits.imap_idle_timeout \
     limits.account_memory limits.pop3_idle_timeout limits.managesieve_idle_timeout quirks.pop3_uidl_format \
@@ -44,9 +45,15 @@ section! {
         state_dir: PathBuf = "/var/lib/roost".into(),
         /// UNIX socket on which this node accepts `roost` commands.
         admin_socket: PathBuf = "/run/roost/admin.sock".into(),
+        /// With mail.owner = "userdb": a socket on which every local user can run `roost deliver` for their own account,
+        /// as under Postfix's mailbox_command. Its directory must be its own, such as "/run/roost.deliver/socket".
+        deliver_socket: Option<PathBuf> = None,
         /// The "user" or "user:group" to switch to after binding the listeners, by name or number. Required
         /// when started as root.
         run_as: Option<String> = None,
+        /// The "user" or "user:group" as whom a helper reads the passwd-files that run_as may not read, such as
+        /// "dovecot". It needs a start as root.
+        passwd_user: Option<String> = None,
         /// With `true`, the node can use only the paths in this file and the system's files. If unset, a full
         /// node may use any path. In both cases it cannot gain privileges or execute files. `false` turns
         /// the sandbox off.
@@ -92,6 +99,10 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         let advice = "state_dir and mail.root must not contain each other: state is private to this node and \
          belongs on a local disk; choose a separate directory, such as \"/var/lib/roost\"";
         reader.complain_at("node.state_dir", advice);
+    }
+
+    if node.deliver_socket.is_some() && config.mail.owner != crate::FileOwner::Userdb {
+        reader.complain_at("node.deliver_socket", "this key needs mail.owner = \"userdb\"");
     }
 
     match node.role {

@@ -52,6 +52,13 @@ section! {
         filter_dir: Option<PathBuf> = None,
         /// The same for vnd.dovecot.execute.
         execute_dir: Option<PathBuf> = None,
+        /// Programs that scripts may run by name, besides those in the directories.
+        program: Tables<SieveProgram> = Tables::default(),
+        /// The operator's extensions that users' scripts may use too, such as "vnd.dovecot.pipe". Users then choose the
+        /// arguments of programs that run with access to all mail.
+        user_extensions: Vec<String> = Vec::new(),
+        /// Values that scripts read as the environment item vnd.dovecot.config.NAME.
+        environment: std::collections::BTreeMap<String, String> = Default::default(),
         /// The time after which such a program is killed.
         program_timeout: Duration = Duration::from_secs(10),
         /// The ManageSieve URL for the IMAPSIEVE capability. If set, users can run their own scripts on IMAP
@@ -77,6 +84,16 @@ section! {
         max: String = "10".to_owned(),
         /// text: the value for each result, starting with result 0.
         texts: Vec<String> = Vec::new(),
+    }
+}
+
+section! {
+    /// `[[sieve.program]]`
+    SieveProgram requires ["name", "command"] {
+        /// The name that a script gives to pipe, filter or execute.
+        name: String = String::new(),
+        /// The program's absolute path, and the arguments that come before the script's.
+        command: Vec<String> = Vec::new(),
     }
 }
 
@@ -134,6 +151,12 @@ pub(super) fn check(sieve: &Sieve, reader: &mut Reader<'_>) {
         }
     }
 
+    for (index, program) in sieve.program.iter().enumerate() {
+        check_command(&program.command, &format!("sieve.program[{index}].command"), reader);
+    }
+    if sieve.user_extensions.iter().any(|name| !name.starts_with("vnd.dovecot.")) {
+        reader.complain_at("sieve.user_extensions", "write names such as \"vnd.dovecot.pipe\"");
+    }
     for (index, rule) in sieve.imap.iter().enumerate() {
         if !rule.command.is_empty() || (rule.before.is_none() && rule.after.is_none()) {
             check_command(&rule.command, &format!("sieve.imap[{index}].command"), reader);

@@ -20,7 +20,7 @@ pub fn observe(observer: fn(LoginAttempt<'_>)) {
     OBSERVER.get_or_init(|| observer);
 }
 
-pub(crate) fn report_refusal(user: &str, facts: &LoginContext, why: &str) {
+pub fn report_refusal(user: &str, facts: &LoginContext, why: &str) {
     report(LoginAttempt { user, facts, refusal: Some(why) });
 }
 

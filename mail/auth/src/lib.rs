@@ -18,8 +18,9 @@ pub mod scheme;
 pub mod variables;
 
 pub use authenticator::{
-    AppAccess, Authenticator, LoginContext, LoginCounters, LoginOutcome, LoginVerdict, Options,
-    PassdbOptions, PlaintextPolicy, SaslExchange, SaslProgress, StartError, UserRecord, fresh_secret,
+    AppAccess, Authenticator, KerberosOptions, LoginContext, LoginCounters, LoginOutcome, LoginVerdict,
+    Options, PassdbOptions, PlaintextPolicy, SaslExchange, SaslProgress, StartError, UserRecord,
+    fresh_secret,
 };
 pub use mechanism::{Mechanism, Password};
 pub use model::user::UserName;

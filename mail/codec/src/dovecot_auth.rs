@@ -14,7 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 /// "The maximum line length isn't defined, but it's currently expected to fit into 16384 bytes."
-pub const LINE_BYTES_MAX: usize = 16 << 10;
+pub const LINE_BYTES_MAX: usize = 68 << 10;
 const MAJOR: &str = "1";
 const MINOR: &str = "2";
 
@@ -191,7 +191,11 @@ pub enum MtaAuthFailure {
 pub fn greeting(process: u32, connection: u64, cookie: &[u8; 16], mechanisms: &[(String, bool)]) -> String {
     let cookie: String = cookie.iter().map(|byte| format!("{byte:02x}")).collect();
     let mechanism = |(name, plaintext): &(String, bool)| {
-        let manner = if *plaintext { "plaintext" } else { "active\tdictionary\tmutual-auth" };
+        let manner = match name.as_str() {
+            "GSSAPI" => "mutual-auth",
+            _ if *plaintext => "plaintext",
+            _ => "active\tdictionary\tmutual-auth",
+        };
         format!("MECH\t{name}\t{manner}\n")
     };
     let mechanisms: String = mechanisms.iter().map(mechanism).collect();

@@ -23,6 +23,8 @@ const BATCH_MESSAGES_MAX: usize = 20_000;
 
 pub struct AccountIndex {
     documents: Box<dyn Documents>,
+    /// A term that every document has, and that stands for the extractors of attachments.
+    edition: Option<u64>,
     state: Mutex<IndexState>,
 }
 
@@ -56,8 +58,8 @@ impl Backlog {
     }
 }
 
-/// Search clusters have signed integers, so a key has 63 bits.
-fn key_of(message: &MessageView) -> u64 {
+/// Identifies a message's content. Search clusters have signed integers, so a key has 63 bits.
+pub fn key_of(message: &MessageView) -> u64 {
     let content = message.content.id();
     let words = content.as_bytes().as_chunks().0.iter().chain(message.message.as_bytes().as_chunks().0);
     words.fold(0, |key: u64, word| key.rotate_left(23) ^ u64::from_le_bytes(*word)) >> 1
@@ -112,9 +114,18 @@ impl MailboxKeys {
 }
 
 impl AccountIndex {
-    pub fn new(documents: Box<dyn Documents>) -> Result<Self, IndexError> {
-        let indexed = documents.matching(&[], 0)?.into_iter().collect();
-        Ok(Self { documents, state: Mutex::new(IndexState { indexed, ..IndexState::default() }) })
+    /// `extractors` is their fingerprint. Without any, terms from earlier ones only add candidates.
+    pub fn new(documents: Box<dyn Documents>, extractors: Option<u64>) -> Result<Self, IndexError> {
+        let keys = documents.matching(&[], 0)?;
+        let edition = extractors.map(crate::grams::edition_term);
+        if let Some(term) = edition
+            && documents.matching(&[term], 0)?.len() < keys.len()
+        {
+            return Err(IndexError::Outdated);
+        }
+
+        let indexed = keys.into_iter().collect();
+        Ok(Self { documents, edition, state: Mutex::new(IndexState { indexed, ..IndexState::default() }) })
     }
 
     /// Returns a query with the same matches in `view`, and the number of messages there that are not indexed.
@@ -205,7 +216,8 @@ impl AccountIndex {
 
                 let read =
                     reader.searchable_text(view.id, &message, &mut |region, text| set.push(region, text));
-                let document = Document { key: key_of(&message), terms: set.take() };
+                let mut document = Document { key: key_of(&message), terms: set.take() };
+                document.terms.extend(self.edition);
                 if read.is_ok() {
                     space = space.saturating_sub(document.terms.len());
                     added.push(document.key);

@@ -66,6 +66,11 @@ impl GramWindow {
     }
 }
 
+/// A term that no text has.
+pub(crate) fn edition_term(fingerprint: u64) -> u64 {
+    (1 << TERM_BITS) + (fingerprint >> 34)
+}
+
 /// Terms that a text has if it contains `needle`. Empty if the needle's words are too short.
 pub fn terms_of(region: Region, needle: &str) -> Vec<u64> {
     let mut terms = Vec::new();

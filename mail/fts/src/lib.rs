@@ -18,12 +18,12 @@ mod opensearch;
 
 use model::AccountId;
 
-pub use account_index::{AccountIndex, Backlog};
+pub use account_index::{AccountIndex, Backlog, key_of};
 pub use embedded::Embedded;
 pub use opensearch::OpenSearch;
 
 /// Part of the name of every index. Raise it when the terms of a message change, also through `message`.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 
 pub struct Document {
     pub key: u64,
@@ -53,6 +53,8 @@ pub trait Documents: Send + Sync {
 pub enum IndexError {
     #[error("the text index is damaged: {0}")]
     Damaged(#[from] tantivy::TantivyError),
+    #[error("the text index was built with other extractors")]
+    Outdated,
     #[error("the text index has lost documents")]
     Incomplete,
     #[error("the text index has reached search.max_size, or the disk of node.state_dir is nearly full")]

@@ -75,6 +75,31 @@ impl HttpEndpoint {
         })
     }
 
+    /// Sends a file with PUT. Returns the status, and at most `reply_bytes_max` of the plain text in the reply.
+    pub fn put_for_text(
+        &self,
+        content_type: &str,
+        file: &[u8],
+        reply_bytes_max: u64,
+        timeout: Duration,
+    ) -> Result<(u16, Vec<u8>), Error> {
+        // A pooled connection may have been closed, and a file is too costly to send twice.
+        let mut head = ureq::http::Request::put(&self.url).header("Connection", "close");
+        head = head.header("Content-Type", content_type).header("Accept", "text/plain");
+        if let Some(login) = &self.login {
+            head = head.header("Authorization", login);
+        }
+
+        let request = self.agent.configure_request(head.body(file)?).timeout_global(Some(timeout)).build();
+        let mut reply = self.agent.run(request)?;
+        let mut text = Vec::new();
+        std::io::Read::read_to_end(
+            &mut std::io::Read::take(reply.body_mut().as_reader(), reply_bytes_max),
+            &mut text,
+        )?;
+        Ok((reply.status().as_u16(), text))
+    }
+
     fn exchange(&self, request: &HttpRequest<'_>, timeout: Duration) -> Result<(u16, String), Error> {
         let base = if request.suffix.starts_with('/') { self.url.trim_end_matches('/') } else { &self.url };
         let method = request.method.unwrap_or(if request.body.is_some() { "POST" } else { "GET" });

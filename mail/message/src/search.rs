@@ -10,6 +10,7 @@
 use memchr::memmem::Finder;
 
 use crate::collation::{Accents, fold, folded};
+use crate::decode::{TransferDecoder, TransferEncoding};
 use crate::header::{self, Field};
 use crate::html::WordFilter;
 use crate::source::Source;
@@ -78,6 +79,11 @@ impl Needle {
         self.is_empty() || root.walk().any(|part| has_text(part) && self.is_in_text(part, source))
     }
 
+    /// Searches text that is decoded already.
+    pub fn is_in_str(&self, text: &str) -> bool {
+        Window::new(self).push(text)
+    }
+
     fn is_in_text(&self, part: &MimePart, source: &mut dyn Source) -> bool {
         if self.filter.as_ref().is_some_and(|filter| text::is_ruled_out(part, source, filter)) {
             return false;
@@ -123,6 +129,24 @@ pub fn searchable_text(root: &MimePart, source: &mut dyn Source, take: &mut dyn 
             take(Region::Body, "\n");
         }
     }
+}
+
+/// The parts whose bodies [`Needle::is_in_body`] does not read.
+pub fn opaque_parts(root: &MimePart) -> impl Iterator<Item = &MimePart> {
+    root.walk().filter(|part| matches!(part.content, Content::Leaf) && !has_text(part))
+}
+
+/// A part's body without its transfer encoding. `None` if that is longer than `bytes_max`.
+pub fn decoded_body(part: &MimePart, source: &mut dyn Source, bytes_max: usize) -> Option<Vec<u8>> {
+    let mut decoder = TransferDecoder::new(TransferEncoding::named(part.mime.encoding.as_deref()), part.body);
+    let mut body = Vec::new();
+    while let Some(piece) = decoder.next(source) {
+        if body.len() + piece.len() > bytes_max {
+            return None;
+        }
+        body.extend_from_slice(piece);
+    }
+    Some(body)
 }
 
 fn has_text(part: &MimePart) -> bool {
@@ -264,6 +288,7 @@ mod tests {
         for text in ["Überweisung, order 48151 due", "bank.example/pay?a&b"] {
             assert!(in_body(html, text), "{text}");
         }
+        assert!(in_body(b"Content-Type: text/html\r\n\r\n<img src=x ALT=\"Winter sale\">", "winter sale"));
         for text in ["color", "href", "Uuml", "51due"] {
             assert!(!in_body(html, text), "{text}");
         }

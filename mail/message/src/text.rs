@@ -10,7 +10,7 @@ pub(crate) enum TextKind {
     Ordinary,
     /// Within a `blockquote` of HTML.
     Quoted,
-    /// The targets of the links in HTML. They follow all other text, so that they break up no phrase.
+    /// The targets of the links in HTML, and the descriptions of its images. They follow all other text, so that they break up no phrase.
     Links,
 }
 

@@ -1,11 +1,11 @@
-//! The connection between a node and one of its helper processes: one request and one reply for each connection.
+//! The connection between a node and one of its helper processes.
 //!
 //! Invariants:
 //! - A helper serves only the node that started it.
 //! - The node keeps the listening socket open, so no other process can take the helper's address.
 //! - A helper exits when the node does.
 
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::linux::net::SocketAddrExt as _;
@@ -35,12 +35,22 @@ impl Channel {
         Ok(Self { listener, _helper: command.spawn()? })
     }
 
+    pub(crate) fn connect(&self) -> io::Result<UnixStream> {
+        UnixStream::connect_addr(&self.listener.local_addr()?)
+    }
+
     pub(crate) fn ask(&self, request: &str) -> io::Result<String> {
-        let mut stream = UnixStream::connect_addr(&self.listener.local_addr()?)?;
+        String::from_utf8(self.ask_bytes(request.as_bytes())?).map_err(io::Error::other)
+    }
+
+    pub(crate) fn ask_bytes(&self, request: &[u8]) -> io::Result<Vec<u8>> {
+        let mut stream = self.connect()?;
         stream.set_read_timeout(Some(Duration::from_secs(TIMEOUT_S.into())))?;
-        stream.write_all(request.as_bytes())?;
+        stream.write_all(request)?;
         stream.shutdown(Shutdown::Write)?;
-        io::read_to_string(stream)
+
+        let mut reply = Vec::new();
+        stream.read_to_end(&mut reply).map(|_| reply)
     }
 }
 

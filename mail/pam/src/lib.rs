@@ -1,4 +1,4 @@
-//! Checks passwords with PAM and looks up system users, in helper processes.
+//! The helper processes for logins: PAM, system users, Kerberos, and passwd-files that the node may not read.
 //!
 //! PAM modules need root to read `/etc/shadow`, and a node drops root before it serves clients. So the node
 //! first starts a supervisor that keeps root. The supervisor runs one short process for each login, because
@@ -7,6 +7,8 @@
 //! The supervisor serves only the configured PAM services.
 
 mod channel;
+pub mod files;
+pub mod kerberos;
 mod library;
 pub mod users;
 
@@ -47,6 +49,9 @@ pub fn run_helper(arguments: &[String]) -> io::Result<()> {
     match arguments.split_first() {
         Some((role, services)) if role == "supervisor" => supervise(services),
         Some((role, _)) if role == users::ROLE => channel::serve(users::answer),
+        Some((role, paths)) if role == files::ROLE => files::serve(paths),
+        Some((role, _)) if role == kerberos::SUPERVISOR_ROLE => channel::serve(kerberos::start_worker),
+        Some((role, _)) if role == kerberos::WORKER_ROLE => kerberos::worker::main(),
         Some((_, services)) => answer(services),
         None => Err(io::Error::other("only `roost serve` starts the PAM helper")),
     }

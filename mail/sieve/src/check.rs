@@ -19,7 +19,8 @@ use crate::{
 /// The compiler's state for one script.
 #[derive(Default)]
 pub(crate) struct Checker {
-    is_trusted: bool,
+    /// The operator's extensions that the script may use.
+    granted: Vec<&'static str>,
     required: BTreeSet<&'static str>,
     errors: Vec<SieveError>,
     regexes: regexes::RegexUsage,
@@ -31,8 +32,8 @@ pub(crate) struct Checker {
 }
 
 /// Validates and compiles a whole script.
-pub(crate) fn program(tree: &[Node], is_trusted: bool) -> Result<Program, SieveErrors> {
-    let mut checker = Checker { is_trusted, ..Checker::default() };
+pub(crate) fn program(tree: &[Node], granted: &[&'static str]) -> Result<Program, SieveErrors> {
+    let mut checker = Checker { granted: granted.to_vec(), ..Checker::default() };
     let rest = checker.requires(tree);
     let block = checker.block(rest);
     match SieveErrors::of(checker.errors) {
@@ -59,7 +60,7 @@ impl Checker {
         ensure_leaf(node)?;
         let mut arguments = Arguments::of(node);
         for name in arguments.texts("the name of an extension")? {
-            match extension::known(name, self.is_trusted) {
+            match extension::known(name, &self.granted) {
                 Some(known) => self.add(known),
                 // Each error lists every supported extension, so limit how many are built.
                 None if self.errors.len() >= ERRORS_MAX => break,
@@ -294,7 +295,7 @@ impl Checker {
         self.needs("ihave", "'ihave'", a.line)?;
         let names = a.texts("the name of an extension")?;
         let known: Option<Vec<_>> =
-            names.into_iter().map(|name| extension::known(name, self.is_trusted)).collect();
+            names.into_iter().map(|name| extension::known(name, &self.granted)).collect();
         let has_all = known.is_some();
         self.is_missing |= !has_all;
         for extension in known.unwrap_or_default() {
@@ -311,7 +312,15 @@ impl Checker {
         } else {
             text.to_owned()
         };
-        if self.has("variables") { Text::with_variables(&text).map_err(error) } else { Ok(Text::plain(text)) }
+        if !self.has("variables") {
+            return Ok(Text::plain(text));
+        }
+
+        let text = Text::with_variables(&text).map_err(error)?;
+        if text.reads_environment() {
+            self.needs("vnd.dovecot.environment", "a variable 'env.…'", line)?;
+        }
+        Ok(text)
     }
 
     pub(crate) fn texts(&self, texts: &[&str], line: u32) -> Result<Vec<Text>, SieveError> {

@@ -42,6 +42,10 @@ pub struct RunOptions {
     pub creates_mailboxes: bool,
     /// Whether `vacation` replies only to mail that names the user (RFC 5230 §4.5).
     pub vacation_checks_recipient: bool,
+    /// The header field whose address the `envelope` test takes for the recipient.
+    pub original_recipient_header: Option<String>,
+    /// The items `vnd.dovecot.config.NAME`.
+    pub environment: std::collections::BTreeMap<String, String>,
     pub spam: Option<ScoreSource>,
     pub virus: Option<ScoreSource>,
 }
@@ -54,6 +58,8 @@ impl Default for RunOptions {
             redirects_max: 4,
             creates_mailboxes: false,
             vacation_checks_recipient: true,
+            original_recipient_header: None,
+            environment: Default::default(),
             spam: None,
             virus: None,
         }

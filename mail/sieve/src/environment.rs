@@ -27,8 +27,17 @@ pub(crate) fn environment(
 impl EnvironmentTest {
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let item = run.text(&self.item)?.to_ascii_lowercase();
-        let host = run.delivery.host;
-        let value = match (item.as_str(), run.account.imap_event()) {
+        // "If an item is unknown, the test evaluates to false" (RFC 5183 §4).
+        let Some(value) = run.environment(&item).map(str::to_owned) else { return Ok(false) };
+        run.matches(self.matcher, &[value], &self.keys)
+    }
+}
+
+impl Run<'_> {
+    /// The items about the MTA's remote client are unknown.
+    fn environment(&self, item: &str) -> Option<&str> {
+        let host = self.delivery.host;
+        Some(match (item, self.account.imap_event()) {
             ("host", _) => host,
             ("domain", _) => host.split_once('.').map_or("", |(_, domain)| domain),
             ("location", None) => "MDA",
@@ -37,14 +46,29 @@ impl EnvironmentTest {
             ("phase", Some(_)) => "post",
             ("name", _) => "Roost",
             ("version", _) => env!("CARGO_PKG_VERSION"),
-            ("vnd.dovecot.username", _) | ("imap.user" | "imap.email", Some(_)) => run.account.user(),
+            ("vnd.dovecot.username", _) | ("imap.user" | "imap.email", Some(_)) => self.account.user(),
+            ("vnd.dovecot.default-mailbox" | "vnd.dovecot.default_mailbox", None) => "INBOX",
             ("imap.cause", Some(event)) => event.cause,
             ("imap.mailbox", Some(event)) => &event.mailbox,
             ("imap.changedflags", Some(event)) => &event.changed_flags,
-            // "If an item is unknown, the test evaluates to false" (RFC 5183 §4). That includes the items
-            // about the MTA's remote client.
-            _ => return Ok(false),
-        };
-        run.matches(self.matcher, &[value.to_owned()], &self.keys)
+            _ => {
+                let name = item.strip_prefix("vnd.dovecot.config.")?;
+                let mut configured = self.delivery.options.environment.iter();
+                configured.find(|(key, _)| key.eq_ignore_ascii_case(name))?.1
+            }
+        })
+    }
+}
+
+impl crate::text::Values for Run<'_> {
+    fn variable(&self, name: &str) -> &str {
+        match name.strip_prefix("env.") {
+            Some(item) => self.environment(item).unwrap_or_default(),
+            None => self.scope.variable(name),
+        }
+    }
+
+    fn capture(&self, number: usize) -> &str {
+        self.scope.capture(number)
     }
 }

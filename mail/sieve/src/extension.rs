@@ -45,7 +45,7 @@ const BUILT_IN: [&str; 2] = ["comparator-i;octet", "comparator-i;ascii-casemap"]
 /// Drafts that old scripts use. They are not advertised, so that editors write the standard forms.
 const OBSOLETE: [&str; 2] = ["imapflags", "notify"];
 /// Extensions that only the operator's scripts may use.
-const TRUSTED: [&str; 5] = [
+pub(crate) const TRUSTED: [&str; 5] = [
     "vnd.dovecot.pipe",
     "vnd.dovecot.filter",
     "vnd.dovecot.execute",
@@ -54,7 +54,6 @@ const TRUSTED: [&str; 5] = [
 ];
 
 /// Returns the extension's static name if it is supported.
-pub(crate) fn known(name: &str, is_trusted: bool) -> Option<&'static str> {
-    let trusted: &[&str] = if is_trusted { &TRUSTED } else { &[] };
-    EXTENSIONS.iter().chain(&BUILT_IN).chain(&OBSOLETE).chain(trusted).copied().find(|known| *known == name)
+pub(crate) fn known(name: &str, granted: &[&'static str]) -> Option<&'static str> {
+    EXTENSIONS.iter().chain(&BUILT_IN).chain(&OBSOLETE).chain(granted).copied().find(|known| *known == name)
 }

@@ -150,11 +150,16 @@ impl EnvelopeTest {
     }
 
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
+        let header = run.delivery.options.original_recipient_header.as_deref();
+        let original = header.map(|name| run.field(name)).transpose()?.unwrap_or_default();
+        let original = original.first().and_then(|field| addresses(field).into_iter().next());
+        let original = original.map(|(local, domain)| format!("{local}@{domain}"));
+
         let mut values = Vec::new();
         for part in &self.envelope {
             let address = match part {
                 EnvelopePart::From => run.delivery.sender,
-                EnvelopePart::To => run.delivery.recipient,
+                EnvelopePart::To => original.as_deref().unwrap_or(run.delivery.recipient),
             };
             if address.is_empty() {
                 // "The null reverse-path is matched against as the empty string, regardless of the

@@ -87,20 +87,26 @@ struct Program {
 /// The time grows with the length of the script and with its regular expressions, which `regexes.rs` limits.
 /// The worst case is a few seconds, so do not call this on a thread that other tasks are waiting for.
 pub fn check(text: &[u8]) -> Result<Script, SieveErrors> {
-    compile(text, false)
+    compile(text, &[])
+}
+
+/// Like [`check()`], for a user who may use these of the operator's extensions.
+pub fn check_with(text: &[u8], granted: &[String]) -> Result<Script, SieveErrors> {
+    let is_granted = |name: &&str| granted.iter().any(|one| one == name);
+    compile(text, &extension::TRUSTED.into_iter().filter(is_granted).collect::<Vec<_>>())
 }
 
 /// Like [`check()`], for a script of the operator, which may also run programs.
 pub fn check_trusted(text: &[u8]) -> Result<Script, SieveErrors> {
-    compile(text, true)
+    compile(text, &extension::TRUSTED)
 }
 
-fn compile(text: &[u8], is_trusted: bool) -> Result<Script, SieveErrors> {
+fn compile(text: &[u8], granted: &[&'static str]) -> Result<Script, SieveErrors> {
     if text.len() > SCRIPT_BYTES_MAX {
         let text = format!("the script is longer than {SCRIPT_BYTES_MAX} octets; shorten it");
         return Err(SieveError::new(1, text).into());
     }
-    Ok(Script(Arc::new(check::program(&tree::read(text)?, is_trusted)?)))
+    Ok(Script(Arc::new(check::program(&tree::read(text)?, granted)?)))
 }
 
 impl Script {

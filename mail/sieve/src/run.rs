@@ -270,7 +270,7 @@ impl<'a> Run<'a> {
 
     pub(crate) fn text(&mut self, text: &Text) -> Result<String, SieveError> {
         let pieces = text.pieces();
-        let text = text.expand(&self.scope);
+        let text = text.expand(self);
         self.charge_memory(text.len() + pieces)?;
         Ok(text)
     }

@@ -80,6 +80,10 @@ impl Text {
         self.0.iter().map(written).collect()
     }
 
+    pub(crate) fn reads_environment(&self) -> bool {
+        self.0.iter().any(|piece| matches!(piece, Piece::Variable(name) if name.starts_with("env.")))
+    }
+
     /// Returns the number of segments to concatenate.
     pub(crate) fn pieces(&self) -> usize {
         self.0.len()
@@ -141,7 +145,7 @@ fn reference(name: &str) -> Result<Piece, String> {
     let name = name.to_ascii_lowercase();
     match name.split_once('.') {
         Some(("global", rest)) if !rest.contains('.') => Ok(Piece::Variable(name)),
-        None => Ok(Piece::Variable(name)),
+        None | Some(("env", _)) => Ok(Piece::Variable(name)),
         Some((space, _)) => Err(format!("there are no variables '{space}.…'; only 'global.…' exists")),
     }
 }

@@ -83,7 +83,12 @@ impl Vacation {
 
         let Some(to) = sendable(run.delivery.sender) else { return Ok(()) };
         let own = self.own_addresses(run)?;
-        if is_own(&own, &to) || is_machine(&to) || run.is_sent_by_machine()? || !run.is_addressed(&own)? {
+        if is_own(&own, &to) || is_machine(&to) || run.is_sent_by_machine()? {
+            return Ok(());
+        }
+        // "Vacation MUST NOT respond unless the recipient is in a To, Cc, Bcc or Resent- field" (RFC 5230 §4.5).
+        let addressed = run.addressed_as(&own)?;
+        if addressed.is_none() && run.delivery.options.vacation_checks_recipient {
             return Ok(());
         }
         let key = Key::of(&["vacation", &handle, &to.to_ascii_lowercase()]);
@@ -99,8 +104,13 @@ impl Vacation {
         let subject = subject.unwrap_or_else(|| format!("Auto: {}", words::decode(&their_subject)));
 
         let draft = Draft {
-            // If the user name has no domain, fall back to an address from `:addresses`.
-            from: from.into_iter().chain(own).find(|from| sendable(from).is_some()).unwrap_or_default(),
+            // A reply to mail for an alias must not give away the user's own address. A user name may lack a domain.
+            from: from
+                .into_iter()
+                .chain(addressed)
+                .chain(own)
+                .find(|from| sendable(from).is_some())
+                .unwrap_or_default(),
             to: to.clone(),
             subject,
             kind: "auto-replied (vacation)".to_owned(),
@@ -170,21 +180,22 @@ impl Run<'_> {
         }))
     }
 
-    /// "Vacation MUST NOT respond unless the recipient is in a To, Cc, Bcc or Resent- field" (RFC 5230 §4.5).
-    fn is_addressed(&mut self, own: &[String]) -> Result<bool, SieveError> {
-        if !self.delivery.options.vacation_checks_recipient {
-            return Ok(true);
-        }
+    /// The first of the user's addresses that the header names as a recipient.
+    fn addressed_as(&mut self, own: &[String]) -> Result<Option<String>, SieveError> {
         for name in ["To", "Cc", "Bcc", "Resent-To", "Resent-Cc", "Resent-Bcc"] {
             for field in self.field(name)? {
-                let named = addresses(&field);
+                let named: Vec<_> =
+                    addresses(&field).iter().map(|(local, domain)| format!("{local}@{domain}")).collect();
                 self.charge_scan(named.len() * own.len() * 100)?;
-                if named.iter().any(|(local, domain)| is_own(own, &format!("{local}@{domain}"))) {
-                    return Ok(true);
+
+                let is_named =
+                    |one: &&String| named.iter().any(|name| is_own(std::slice::from_ref(*one), name));
+                if let Some(found) = own.iter().find(is_named) {
+                    return Ok(Some(found.clone()));
                 }
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     fn reply(&mut self, reply: GeneratedMail) -> Result<(), SieveError> {

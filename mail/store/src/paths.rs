@@ -94,8 +94,12 @@ impl Home {
         }
 
         let mut inner = home.join("Maildir");
-        let is_dbox = configured.as_ref().is_some_and(|at| at.kind != StoreKind::Maildir && at.root == inner);
-        if is_dbox && !fs.exists(&inner.join("cur"))? {
+        // A store that has this name but no INBOX at its root is only read, and new mail goes beside it.
+        if let Some(at) = configured.as_ref().filter(|at| at.root == inner)
+            && !fs.exists(&inner.join("cur"))?
+            && (at.kind != StoreKind::Maildir
+                || names(fs, &inner)?.iter().any(|name| name.eq_ignore_ascii_case("INBOX")))
+        {
             inner.set_extension("roost");
         }
         let is_inside = fs.exists(&inner)?;

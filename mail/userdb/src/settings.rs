@@ -51,6 +51,10 @@ impl Settings {
                 settings.values.insert(key.clone(), value);
             }
         }
+
+        if let Some(connect) = settings.values.get_mut("connect") {
+            *connect = crate::sql::connect::with_option_file(connect, read)?;
+        }
         Ok(settings)
     }
 

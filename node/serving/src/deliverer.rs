@@ -79,6 +79,7 @@ impl RecipientDelivery {
             delivery: self.append.delivery.map(|key| key.0),
             address: self.envelope.recipient.to_string(),
             ignores_quota: self.append.ignores_quota,
+            ignores_detail: self.envelope.ignores_detail,
         }
     }
 }

@@ -236,6 +236,15 @@ pub fn main() -> ExitCode {
         return crate::integrations::programs::helper::main().map_or_else(exit::report, |()| Exit::Ok).into();
     }
 
+    if words.get(1).is_some_and(|word| word == crate::integrations::programs::EXTRACTOR_ARGUMENT) {
+        return crate::sandbox::extractor::main(&words[2..]);
+    }
+
+    if words.get(1).is_some_and(|word| word == commands::rehearse::overlay::ARGUMENT) {
+        let Err(error) = commands::rehearse::overlay::main(&words[2..]);
+        return exit::report(AdminError::new(ErrorKind::NotPermitted, format!("{error:#}"))).into();
+    }
+
     // A link with the name of one of Dovecot's programs stands in for that program.
     match words.first().and_then(|program| std::path::Path::new(program).file_name()?.to_str()) {
         Some("doveadm" | "dsync") => words.insert(1, "doveadm".into()),
@@ -361,6 +370,9 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
     match command {
         Command::Config(command) => commands::config::run(context, command).await,
         Command::Auth(commands::auth::AuthCommand::Test(args)) => commands::auth::test(context, &args).await,
+        Command::Auth(commands::auth::AuthCommand::Check { user }) => {
+            commands::auth::check(context, &user).await
+        }
         Command::Auth(commands::auth::AuthCommand::Lookup(args)) => {
             commands::auth::lookup(context, &args).await
         }

@@ -77,9 +77,9 @@ impl ClientHandler for Edge {
 
 impl Edge {
     pub(super) fn describe(&self, client: LoginContext) -> EdgeClient {
-        let LoginContext { service, remote, peer, forwarder, tls } = client;
+        let LoginContext { service, remote, peer, forwarder, local, tls, .. } = client;
         let hidden_capabilities = self.listeners.hidden_capabilities.names();
-        EdgeClient { protocol: service.to_owned(), remote, peer, forwarder, tls, hidden_capabilities }
+        EdgeClient { protocol: service.to_owned(), remote, peer, forwarder, tls, hidden_capabilities, local }
     }
 
     /// Sends a session's first request to the first node that answers.
@@ -281,7 +281,7 @@ impl EdgeLogin<'_> {
                 | SaslStep::NeedKeys { user, .. },
                 _,
             ) => user,
-            (SaslStep::Done { .. } | SaslStep::Failed(_), _) => String::new(),
+            (SaslStep::Token(_) | SaslStep::Done { .. } | SaslStep::Failed(_), _) => String::new(),
         };
         self.submit(
             &user,

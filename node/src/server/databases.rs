@@ -42,7 +42,26 @@ pub(super) fn open(
     let auth = Authenticator::new(options, Arc::clone(fs), directory.clone(), &open);
     let mut auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
     auth.login_hook = hooks.clone().map(Hooks::login_hook);
+    auth.kerberos = kerberos(config, keys).map_err(Misconfigured::of)?;
     Ok((Arc::new(auth), dicts, hooks))
+}
+
+/// `None` unless GSSAPI is offered.
+pub(super) fn kerberos(config: &Config, keys: &Arc<KeyFiles>) -> Result<Option<auth::KerberosOptions>> {
+    const KEYTAB_MAGIC: [u8; 2] = [5, 2];
+    let is_offered = config.auth.mechanisms.contains(&config::Mechanism::Gssapi);
+    let Some(path) = config.auth.gssapi.keytab.clone().filter(|_| is_offered) else { return Ok(None) };
+
+    let keytab = keys.read(&DiskFs::new(), &path).map_err(|error| error.context("auth.gssapi.keytab"))?;
+    anyhow::ensure!(
+        keytab.starts_with(&KEYTAB_MAGIC),
+        "auth.gssapi.keytab: {} is not a keytab",
+        path.display()
+    );
+
+    let keys = Arc::clone(keys);
+    let read_keytab = Arc::new(move || keys.read(&DiskFs::new(), &path).map_err(std::io::Error::other));
+    Ok(Some(auth::KerberosOptions { read_keytab, realms: config.auth.gssapi.realms.clone() }))
 }
 
 pub fn script_options(config: &Config, keys: &Arc<KeyFiles>, dicts: &Dicts) -> ScriptOptions {
@@ -102,6 +121,9 @@ impl ScriptHost for NodeScriptHost {
     }
 
     fn dict_set(&self, dict: &str, key: &str, value: &str, user: &str) -> Result<(), Unavailable> {
+        if super::rehearsal::has_begun() {
+            return Ok(());
+        }
         self.find(dict, key, user)
             .and_then(|(dict, user)| dict.set(&user, &[(key.to_owned(), value.to_owned())]))
     }

@@ -14,6 +14,7 @@ mod check_settings;
 pub mod cluster_log;
 mod control;
 pub mod databases;
+mod deliver_socket;
 pub mod edge_service;
 mod enrolment;
 pub mod follow_roster;
@@ -27,6 +28,7 @@ pub(crate) mod preflight;
 pub mod privileges;
 mod quota_policy;
 pub mod rebuild_cluster;
+pub mod rehearsal;
 pub mod reload;
 mod reload_plan;
 pub(crate) mod reload_socket;
@@ -88,12 +90,14 @@ use crate::frontend::proxy_server::ProxyServer;
 use crate::frontend::{protocols, sasl_service, tls};
 use crate::integrations::dicts::Dicts;
 use crate::integrations::hooks::Hooks;
+use crate::integrations::post_login::LoginPrograms;
 use crate::integrations::programs::Programs;
 use crate::pool::Pool;
 use crate::rebalance::{self, drain_idle, evacuate, handover};
 use crate::roster::store::RosterStore;
 use crate::server::peer_listener::PeerHandlers;
 use crate::server::sockets::{Sockets, StdListener};
+use crate::services::login_fields::LoginFields;
 use crate::services::private_index::PrivateIndexes;
 use crate::services::{LastLogin, LocalSharedQueue, Services};
 use crate::settings::node_file::NodeFile;
@@ -113,6 +117,8 @@ use same_tree::TreeCheck;
 /// Interval between checks for accounts with background work.
 const TICK: Duration = Duration::from_secs(1);
 
+/// The adopted accounts that may wait for their subscriptions to be passed on.
+const ADOPTED_MAX: usize = 64;
 /// Time limit for a quota warning's program.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -257,7 +263,7 @@ impl Node {
         let (stop, stopping) = watch::channel(false);
         let (close, closing) = watch::channel(false);
         let (end, ended) = watch::channel(false);
-        let Sockets { protocols, http, peer: peers, admin, mount_stats, keys, file } = sockets;
+        let Sockets { protocols, http, peer: peers, admin, deliver, mount_stats, keys, file } = sockets;
         let keys = Arc::new(keys);
         let roster = follow_roster::open(config, Arc::clone(&disk), &keys)?;
         follow_roster::check_membership(&roster, &*disk)?;
@@ -273,6 +279,7 @@ impl Node {
         let startup::EarlyListeners { started, http_addresses, commands } = startup::listen(
             &config,
             admin.context("an edge cannot start as a full node")?,
+            deliver,
             runner,
             (http, &acceptor, &tokens),
             &ended,
@@ -369,7 +376,13 @@ struct ServiceParts {
 }
 
 impl ServiceParts {
-    fn into_services(self, config: &Config, keys: &Arc<KeyFiles>, pool: &Arc<Pool>) -> Result<Services> {
+    fn into_services(
+        self,
+        config: &Config,
+        config_file: &Path,
+        keys: &Arc<KeyFiles>,
+        pool: &Arc<Pool>,
+    ) -> Result<Services> {
         let Self { shared, spool, dicts, filter, router } = self;
         Ok(Services {
             auth: Arc::clone(&shared.auth),
@@ -386,6 +399,8 @@ impl ServiceParts {
             lifecycle: Default::default(),
             sessions: Arc::new(SessionTable::default()),
             shares: crate::budgets::shares::Shares::new(&config.limits, shared.metrics.budget_waits.clone()),
+            adopted: Default::default(),
+            login_fields: LoginFields::new(LoginPrograms::new(&config.auth.post_login, config_file)),
             sessions_per_user_max: config.limits.connections_per_user as usize,
             recipient_delimiter: config.mail.recipient_delimiter.clone(),
             quotas: options::quotas(config).map_err(Misconfigured::of)?.into(),
@@ -454,6 +469,7 @@ fn assemble(
         memory_bytes_max: config.limits.account_memory.0,
         virtuals: search_options::virtual_mailboxes(&config),
         indexer: search_options::indexer(&config, &keys, &storage).map_err(Misconfigured::of)?,
+        extractors: search_options::extractors(&config, &config_file, &keys).map_err(Misconfigured::of)?,
         events: events.map_err(Misconfigured::of)?,
         storage,
         sharing: protocols::sharing(&config.acl).unwrap_or_default(),
@@ -463,7 +479,7 @@ fn assemble(
     let filter =
         delivery_filter(&config, &keys, volume, &dicts, programs(config.sieve.program_timeout), hooks)?;
     let parts = ServiceParts { shared, spool, dicts, filter, router };
-    let services = parts.into_services(&config, &keys, pool)?;
+    let services = parts.into_services(&config, &config_file, &keys, pool)?;
 
     Ok(NodeContext {
         name: options::node_name(&config),
@@ -499,6 +515,7 @@ fn new_sasl_service(running: &NodeContext) -> Arc<sasl_service::SaslService> {
         auth: Arc::clone(&running.services.auth),
         metrics: Arc::clone(&running.services.metrics),
         networks: running.config.auth.sasl_networks.clone(),
+        mta_decides_plaintext: running.config.auth.mta_decides_plaintext,
     })
 }
 
@@ -548,6 +565,11 @@ fn listen(
 
     let receiving = Arc::new(new_proxy_server(config, &front, closing));
     tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.local_shared.open()));
+    if config.acl.adopt_owners_subscriptions {
+        let (queue, adopted) = tokio::sync::mpsc::channel(ADOPTED_MAX);
+        running.services.adopted.get_or_init(|| queue);
+        tokio::spawn(Arc::clone(&running.services).pass_on_subscriptions(adopted));
+    }
     handlers.relay.open(receiving);
     handlers.edges.get_or_init(|| edge_service::EdgeService { node: Arc::clone(running), front });
     handlers.admin.open(Arc::clone(running));

@@ -42,6 +42,9 @@ pub fn decoy_secret(fs: &dyn Fs, state_dir: &Path) -> Result<[u8; 32]> {
 pub fn limits(config: &Config) -> Limits {
     Limits {
         mailboxes: config.limits.mailboxes,
+        short_inbox_prefix: MailboxName::new(&config.acl.prefix)
+            .ok()
+            .filter(|_| config.acl.enabled && !config.acl.explicit_inbox),
         reserve_percent: config.limits.volume_reserve_percent,
         hold: config.mail.hold.length,
         hold_expunged: config.mail.hold_expunged.length,

@@ -83,6 +83,7 @@ pub(crate) fn examine(file: &NodeFile, config: &Config) -> PreflightReport {
         Err(error) => !error.is_not_found(),
     });
 
+    report.record_error("", privileges::start_passwd_reader(config));
     let setting = config.node.run_as.as_deref();
     let run_as = setting.map(privileges::look_up).transpose().and_then(|_| privileges::run_as(setting));
     let dropped = run_as.and_then(|run_as| match run_as {
@@ -104,6 +105,7 @@ pub(crate) fn examine(file: &NodeFile, config: &Config) -> PreflightReport {
     }
 
     report.check_votes(config, &keys);
+    report.check_helpers(config);
     report.check_settings(config, &keys);
     report
 }
@@ -115,6 +117,11 @@ impl PreflightReport {
         self.record_error("", options::quotas(config).map(drop));
         self.record_error("", crate::server::http::access::load_tokens(config, keys).map(drop));
         self.record_error("", search_options::search_engine(config, keys, Arc::new(DiskFs::new())).map(drop));
+        self.record_error("", search_options::extraction_servers(config, keys).map(drop));
+        self.record_error("", databases::kerberos(config, keys).map(drop));
+        for program in config.auth.post_login.iter().filter_map(|entry| entry.command.first()) {
+            self.check_path("auth.post_login", program.as_ref(), EntryKind::File, AccessFlags::X_OK);
+        }
         self.record_error("", search_options::webhooks(config, keys).map(drop));
         self.record_error("", sending_options::relay_options(config, keys).map(drop));
         self.record_error("", sending_options::push(config, keys).map(drop));
@@ -134,6 +141,19 @@ impl PreflightReport {
             self.check_path("sieve.global", global, EntryKind::Directory, AccessFlags::X_OK);
         }
         self.check_users(config, &DiskFs::new(), keys);
+    }
+
+    /// Starts other processes, which a running node cannot do.
+    fn check_helpers(&mut self, config: &Config) {
+        if config.is_full_node() && config.auth.mechanisms.contains(&config::Mechanism::Gssapi) {
+            let started = pam::kerberos::SecurityContext::acceptor(&[]);
+            self.record_error("auth.gssapi: ", started.map(drop).map_err(Into::into));
+        }
+
+        for entry in config.search.extract.iter().filter(|entry| !entry.command.is_empty()) {
+            let why = crate::sandbox::extractor::obstacle(&entry.command);
+            self.errors.extend(why.map(|why| format!("search.extract: {why}")));
+        }
     }
 
     fn record_error(&mut self, prefix: &str, outcome: anyhow::Result<()>) {
@@ -216,7 +236,7 @@ impl PreflightReport {
             }
         }
         for file in config.auth.userdb.iter().filter_map(|userdb| userdb.path.as_ref()) {
-            self.check_path("auth.userdb", file, EntryKind::File, AccessFlags::R_OK);
+            self.record_error("auth.userdb: ", auth::passdb::check_passwd_file(fs, file).map_err(Into::into));
         }
 
         let quotas = Quotas::new(config);

@@ -86,6 +86,20 @@ pub fn become_node(
         .context("mail.owner: cannot keep the right to change uids")
 }
 
+/// Starts the helper of `node.passwd_user`, if that is set. Call it before dropping root.
+pub fn start_passwd_reader(config: &Config) -> Result<()> {
+    let Some(user) = config.node.passwd_user.as_deref().filter(|_| is_root()) else { return Ok(()) };
+    let user =
+        look_up(user).map_err(|error| anyhow::anyhow!(error.to_string().replace("run_as", "passwd_user")))?;
+
+    let databases = config.auth.passdb.iter().chain(config.auth.userdb.iter());
+    let files = databases.filter(|entry| entry.driver == config::Driver::PasswdFile);
+    let paths: Vec<_> = files
+        .filter_map(|entry| entry.path.clone().or_else(|| Some(entry.passwd_files()?.directory())))
+        .collect();
+    pam::files::start(user.uid(), user.gid(), &paths).context("cannot start the helper for passwd-files")
+}
+
 /// Runs `work` as the node's user, if this process is root.
 pub fn as_node<T>(run_as: Option<RunAs>, work: impl FnOnce() -> T) -> nix::Result<T> {
     match run_as {

@@ -1,4 +1,4 @@
-//! Builds the text indexer, the virtual mailboxes and the webhooks from the configuration.
+//! Builds the text indexer, the extractors, the virtual mailboxes and the webhooks from the configuration.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use crate::accounts::homes::storage::SiteStorage;
 use crate::accounts::observers::text_index::TextIndexer;
 use crate::frontend::key_files::KeyFiles;
 use crate::integrations::events::{EventQueue, Webhook, WebhookOptions};
+use crate::integrations::extractors::Extractors;
 use crate::telemetry::metrics::Metrics;
 
 pub(super) fn secret(key: &str, value: &SecretText, keys: &KeyFiles) -> Result<String> {
@@ -68,6 +69,21 @@ pub(super) fn indexer(
     storage: &SiteStorage,
 ) -> Result<Option<TextIndexer>> {
     Ok(search_engine(config, keys, Arc::clone(&storage.cache_fs))?.map(TextIndexer::new))
+}
+
+/// The server of each entry of `search.extract` that has one.
+pub(super) fn extraction_servers(config: &Config, keys: &KeyFiles) -> Result<Vec<Option<HttpEndpoint>>> {
+    let open = |url| Ok(endpoint("search.extract.url", Some(url), config.search.ca.as_deref(), keys)?.0);
+    config.search.extract.iter().map(|entry| entry.url.as_ref().map(open).transpose()).collect()
+}
+
+pub(super) fn extractors(
+    config: &Config,
+    config_file: &Path,
+    keys: &KeyFiles,
+) -> Result<Option<Arc<Extractors>>> {
+    let servers = extraction_servers(config, keys)?;
+    Ok((!servers.is_empty()).then(|| Arc::new(Extractors::new(&config.search, servers, config_file))))
 }
 
 pub fn webhooks(config: &Config, keys: &KeyFiles) -> Result<Vec<WebhookOptions>> {
@@ -132,5 +148,6 @@ pub(super) fn virtual_mailboxes(config: &Config) -> Vec<Arc<VirtualDefinition>> 
             special_use,
         }))
     };
-    config.mail.r#virtual.iter().filter_map(define).collect()
+    let all = &config.mail.r#virtual;
+    all.iter().filter_map(|mailbox| define(&mailbox.flattened(all))).collect()
 }

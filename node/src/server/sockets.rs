@@ -27,6 +27,7 @@ pub struct Sockets {
     pub peer: Option<TcpListener>,
     /// Only a full node has one.
     pub admin: Option<UnixListener>,
+    pub deliver: Option<UnixListener>,
     pub mount_stats: Option<MountStats>,
     /// [`Self::bind`] leaves these two empty.
     pub keys: KeyFiles,
@@ -74,7 +75,17 @@ impl Sockets {
         let admin = config.is_full_node().then(|| unix(&config.node.admin_socket, run_as));
         let admin = admin.transpose().context("node.admin_socket")?;
 
+        let deliver = config.node.deliver_socket.as_deref().map(|path| {
+            if let Some(directory) = path.parent()
+                && create_directory(directory, run_as)?
+            {
+                set_mode(directory, 0o755)?;
+            }
+            unix(path, run_as)
+        });
+
         Ok(Self {
+            deliver: deliver.transpose().context("node.deliver_socket")?,
             protocols,
             http,
             peer,

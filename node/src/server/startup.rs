@@ -43,6 +43,7 @@ impl Startup {
 pub fn listen(
     config: &Config,
     admin: UnixListener,
+    deliver: Option<UnixListener>,
     runner: &'static dyn CommandRunner,
     (http, acceptor, tokens): (Vec<TcpListener>, &tokio_rustls::TlsAcceptor, &Arc<Tokens>),
     ended: &watch::Receiver<bool>,
@@ -55,6 +56,9 @@ pub fn listen(
         config.api.tls.then_some(acceptor),
         ended,
     )?;
+    if let Some(listener) = deliver {
+        tokio::spawn(super::deliver_socket::serve(listener, startup.clone(), runner, ended.clone()));
+    }
     let commands = tokio::spawn(admin::serve(admin, startup, runner, ended.clone()));
     Ok(EarlyListeners { started, http_addresses, commands })
 }

@@ -172,6 +172,7 @@ fn an_owner_refuses_an_inline_message_that_is_corrupt_or_too_long() {
                 mailbox: "INBOX".into(),
                 delivery: None,
                 ignores_quota: false,
+                ignores_detail: false,
             }],
             message: relay::Message {
                 name: String::new(),

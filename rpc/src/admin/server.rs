@@ -23,6 +23,17 @@ pub trait Handler: Send + Sync + 'static {
     /// Runs one command and returns its exit code. A client disconnect does not cancel the command: sending
     /// events fails, and the command decides whether to continue.
     fn run(&self, call: Call, input: Input, events: Events) -> impl Future<Output = u8> + Send;
+
+    /// Like [`Self::run`], for a handler that needs the uid of the client.
+    fn run_for(
+        &self,
+        _uid: Option<u32>,
+        call: Call,
+        input: Input,
+        events: Events,
+    ) -> impl Future<Output = u8> + Send {
+        self.run(call, input, events)
+    }
 }
 
 /// The client has disconnected.
@@ -193,6 +204,8 @@ impl<H: Handler> admin_server::Admin for Service<H> {
         &self,
         request: Request<Streaming<wire::AdminChunk>>,
     ) -> Result<Response<Self::RunStream>, Status> {
+        let connection = request.extensions().get::<tonic::transport::server::UdsConnectInfo>();
+        let uid = connection.and_then(|connection| Some(connection.peer_cred?.uid()));
         let mut chunks = request.into_inner();
         let call = first_call(chunks.message().await?)?;
         if call.forwarded.is_some() {
@@ -203,7 +216,7 @@ impl<H: Handler> admin_server::Admin for Service<H> {
         let handler = Arc::clone(&self.handler);
         tokio::spawn(async move {
             let input = Input::new(chunks);
-            let exit_code = handler.run(call, input, Events(sender.clone())).await;
+            let exit_code = handler.run_for(uid, call, input, Events(sender.clone())).await;
             Events(sender).finished(exit_code).await;
         });
 

@@ -73,6 +73,8 @@ pub struct RelayOpen {
     pub may_unauthenticate: bool,
     /// The IMAP capabilities that the front end or its edge hides.
     pub hidden_capabilities: Vec<String>,
+    /// The fields that post-login programs have set, if any has run for the user.
+    pub login_fields: Option<std::collections::BTreeMap<String, String>>,
     /// The front end's ownership version.
     pub known: u64,
 }
@@ -171,6 +173,7 @@ pub struct Recipient {
     /// The `RCPT TO` address. Empty if the front end does not send this field.
     pub address: String,
     pub ignores_quota: bool,
+    pub ignores_detail: bool,
 }
 
 /// The owner's reply to a delivery.
@@ -226,6 +229,10 @@ impl RelayOpen {
             may_compress: self.may_compress,
             may_unauthenticate: self.may_unauthenticate,
             hidden_capabilities: self.hidden_capabilities.clone(),
+            login_fields: self
+                .login_fields
+                .clone()
+                .map(|fields| wire::LoginFields { fields: fields.into_iter().collect() }),
             known: self.known,
         }
     }
@@ -243,8 +250,10 @@ impl RelayOpen {
             may_compress,
             may_unauthenticate,
             hidden_capabilities,
+            login_fields,
             known,
         } = open;
+        let login_fields = login_fields.map(|sent| sent.fields.into_iter().collect());
 
         let remote = remote.parse().map_err(|_| "an invalid client address")?;
         let login = match login.ok_or("a login of an unknown protocol")? {
@@ -285,6 +294,7 @@ impl RelayOpen {
             may_compress,
             may_unauthenticate,
             hidden_capabilities,
+            login_fields,
             known,
         })
     }
@@ -320,6 +330,7 @@ impl Envelope {
             delivery_key: recipient.delivery,
             address: recipient.address.clone(),
             ignores_quota: recipient.ignores_quota,
+            ignores_detail: recipient.ignores_detail,
         };
         wire::Envelope {
             version: VERSION,
@@ -345,7 +356,8 @@ impl Envelope {
         }
 
         let recipient = |recipient: wire::Recipient| {
-            let wire::Recipient { user, mailbox, delivery_key, address, ignores_quota } = recipient;
+            let wire::Recipient { user, mailbox, delivery_key, address, ignores_quota, ignores_detail } =
+                recipient;
             let fits = !user.is_empty()
                 && user.len() <= USER_BYTES_MAX
                 && mailbox.len() <= MAILBOX_BYTES_MAX
@@ -353,7 +365,7 @@ impl Envelope {
             if !fits {
                 return Err("an invalid recipient");
             }
-            Ok(Recipient { user, mailbox, delivery: delivery_key, address, ignores_quota })
+            Ok(Recipient { user, mailbox, delivery: delivery_key, address, ignores_quota, ignores_detail })
         };
 
         let recipients = recipients.into_iter().map(recipient).collect::<Result<_, _>>()?;

@@ -174,6 +174,7 @@ async fn garbage_from_an_authenticated_peer_ends_its_connection_and_nothing_else
     let call = Envelope { site: "a".to_owned(), from: 3, to: 2, group: 0, kind: 1, payload: payload.clone() };
     assert_eq!(client.call(call, WITHIN).await, Ok(payload));
     let open = RelayOpen {
+        login_fields: None,
         user: "ada".to_owned(),
         remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
         tls: true,

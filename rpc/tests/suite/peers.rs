@@ -159,6 +159,7 @@ async fn serve(tls: NodeTls) -> Served {
 
 fn open(user: &str) -> RelayOpen {
     RelayOpen {
+        login_fields: None,
         user: user.to_owned(),
         remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
         tls: true,
@@ -325,6 +326,7 @@ async fn an_owner_that_declines_says_why() {
 fn envelope(users: &[&str]) -> Envelope {
     let recipient = |user: &&str| relay::Recipient {
         ignores_quota: false,
+        ignores_detail: false,
         user: (*user).to_owned(),
         mailbox: "INBOX".into(),
         delivery: Some(9),

@@ -2,6 +2,7 @@
 
 mod passdb;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use auth::UserName;
@@ -9,23 +10,25 @@ use auth::passdb::Network;
 use auth::variables::{Template, VariableSource};
 
 use super::{Config, Listen};
-use crate::check::check_duration;
+use crate::check::{check_command, check_duration};
 use crate::file::Reader;
 use crate::section::{Tables, section};
-use crate::value::{Driver, Mechanism, Plaintext, Service};
+use crate::value::{Driver, LoginService, Mechanism, Plaintext, Service};
 
 pub use passdb::PassdbEntry;
 
 section! {
     /// `[auth]`
     Auth requires [] {
-        /// SASL mechanisms: PLAIN, LOGIN, SCRAM-SHA-256, SCRAM-SHA-1. SCRAM is offered only if every user's
+        /// SASL mechanisms: PLAIN, LOGIN, SCRAM-SHA-256, SCRAM-SHA-1, GSSAPI. SCRAM is offered only if every user's
         /// stored password supports it ({SCRAM-SHA-256} or {PLAIN}). Clients prefer SCRAM, so offering it
         /// would lock out users with other hashes. OAUTHBEARER and XOAUTH2 are added if a passdb is "oauth2".
         mechanisms: Vec<Mechanism> = vec![Mechanism::Plain, Mechanism::Login, Mechanism::ScramSha256],
         /// When plaintext passwords are accepted without TLS: "never", "loopback", "trusted" (loopback and
         /// trusted_networks) or "always".
         plaintext_without_tls: Plaintext = Plaintext::Loopback,
+        /// If `true`, plaintext_without_tls does not apply to listen.sasl, where the MTA has its own rule.
+        mta_decides_plaintext: bool = false,
         /// Domain appended to user names that have none.
         default_realm: Option<String> = None,
         /// Rewrites each name before it is looked up. "%n" drops the domain.
@@ -64,11 +67,40 @@ section! {
         last_login_key: String = "last-login/%u".to_owned(),
         /// The services that count as a login: "imap", "pop3", "sieve", "jmap", "lmtp" and "lda".
         last_login_services: Vec<Service> = vec![Service::Imap, Service::Pop3],
+        /// Logins with Kerberos tickets.
+        gssapi: Gssapi = Gssapi::default(),
+        /// Programs that run after each login, in order, and can refuse it.
+        post_login: Tables<PostLogin> = Tables::default(),
         /// User databases, tried in order. The first that contains the user decides.
         passdb: Tables<PassdbEntry> = Tables::default(),
         /// Databases of homes, mail locations and quotas, tried in order. Without any, the passdbs answer.
         /// A userdb cannot have master, deny, continue_on_failure, mechanisms or unchecked_app_passwords.
         userdb: Tables<PassdbEntry> = Tables::default(),
+    }
+}
+
+section! {
+    /// `[auth.gssapi]`
+    Gssapi requires [] {
+        /// The keys of the service principals, such as imap/HOST. Only root needs to be able to read the file.
+        keytab: Option<PathBuf> = None,
+        /// The realms whose users may log in. By default, only that of the service.
+        realms: Vec<String> = Vec::new(),
+    }
+}
+
+section! {
+    /// `[[auth.post_login]]`
+    PostLogin requires ["command"] {
+        /// The program's absolute path and its arguments. Like Dovecot's post-login scripts, it must end by
+        /// executing the arguments that follow these.
+        command: Vec<String> = Vec::new(),
+        /// The logins for which it runs: "imap", "pop3", "sieve", "jmap" and "submission".
+        services: Vec<LoginService> = vec![
+            LoginService::Imap, LoginService::Pop3, LoginService::Sieve, LoginService::Jmap, LoginService::Submission,
+        ],
+        /// After this long the program is killed, and the login fails temporarily.
+        timeout: Duration = Duration::from_secs(5),
     }
 }
 
@@ -122,6 +154,23 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         reader.complain_at("auth.last_login_key", error.to_string());
     }
 
+    for (index, program) in config.auth.post_login.iter().enumerate() {
+        let key = format!("auth.post_login[{index}]");
+        check_command(&program.command, &format!("{key}.command"), reader);
+        let longest = Duration::from_secs(60);
+        check_duration(
+            reader,
+            &format!("{key}.timeout"),
+            program.timeout,
+            Duration::from_millis(100),
+            longest,
+        );
+    }
+    if config.is_full_node() && mechanisms.contains(&Mechanism::Gssapi) && config.auth.gssapi.keytab.is_none()
+    {
+        reader.complain_at("auth.mechanisms", "GSSAPI needs auth.gssapi.keytab");
+    }
+
     databases(config, reader);
 }
 
@@ -149,7 +198,9 @@ fn databases(config: &Config, reader: &mut Reader<'_>) {
     }
 
     let Listen { imap, imaps, pop3, pop3s, lmtp, managesieve, jmap, jmaps, .. } = &config.listen;
+    let has_only_tickets = config.auth.mechanisms == [Mechanism::Gssapi] && !config.auth.userdb.is_empty();
     if passdb.is_empty()
+        && !has_only_tickets
         && !config.is_edge()
         && ![imap, imaps, pop3, pop3s, lmtp, managesieve, jmap, jmaps].iter().all(|list| list.is_empty())
     {

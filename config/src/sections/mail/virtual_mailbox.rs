@@ -24,6 +24,25 @@ section! {
 }
 
 impl VirtualMailbox {
+    /// The virtual mailbox among `all` that one of this one's patterns names. A wildcard matches only real mailboxes.
+    pub fn virtual_source<'a>(&self, all: &'a [Self]) -> Option<&'a Self> {
+        all.iter().find(|other| {
+            other.name != self.name && self.mailboxes.iter().any(|pattern| pattern.trim() == other.name)
+        })
+    }
+
+    /// The same mailbox in terms of real ones, as far as each has a virtual one as its only source.
+    pub fn flattened(&self, all: &[Self]) -> Self {
+        let mut flat = self.clone();
+        // This ends for a cycle too.
+        for _ in all {
+            let Some(source) = flat.virtual_source(all).filter(|_| flat.mailboxes.len() == 1) else { break };
+            flat.search = format!("({}) ({})", source.search, flat.search);
+            flat.mailboxes.clone_from(&source.mailboxes);
+        }
+        flat
+    }
+
     /// Parses `search`. The error is advice for the operator.
     pub fn key(&self) -> Result<SearchKey, String> {
         let keys = self.search.trim().replace(['\r', '\n', '\t'], " ");

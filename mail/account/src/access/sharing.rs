@@ -91,6 +91,12 @@ impl Sharing {
         own.by_name(&prefix).is_none().then_some(account)
     }
 
+    /// The usual name of another user's INBOX, if `name` is its other one. Dovecot takes both, and stores the long one.
+    pub fn short_inbox_name(&self, name: &MailboxName) -> Option<MailboxName> {
+        let root = name.parent().filter(|_| self.inbox == InboxName::Root && name.leaf() == "INBOX")?;
+        (root.parent().is_some() && root.parent() == self.prefix).then_some(root)
+    }
+
     /// Whether a personal mailbox of this name would hide those of other accounts.
     pub fn reserves(&self, name: &MailboxName) -> bool {
         self.prefix.as_ref() == Some(name) || self.account_of(name).is_some()

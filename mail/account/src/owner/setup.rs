@@ -41,6 +41,8 @@ pub const RESERVE_BYTES_MIN: u64 = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub mailboxes: u32,
+    /// The prefix of shared mailboxes, if another user's INBOX has the name `PREFIX/USER`.
+    pub short_inbox_prefix: Option<model::MailboxName>,
     pub mailbox_messages: u32,
     pub keywords: u32,
     pub message_keywords: u32,
@@ -70,6 +72,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
+            short_inbox_prefix: None,
             mailboxes: MAILBOXES_DEFAULT,
             mailbox_messages: MAILBOX_MESSAGES_DEFAULT,
             keywords: KEYWORDS_DEFAULT,

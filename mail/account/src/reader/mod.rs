@@ -8,6 +8,7 @@
 //! - A body is parsed and searched through a window of fixed size, so a large message takes no more memory
 //!   than a small one.
 
+pub mod attachments;
 pub mod cache;
 mod captured;
 mod damage;
@@ -90,6 +91,7 @@ pub struct Reader {
     recent: Arc<RecentFields>,
     sort_cache: Arc<Mutex<SortCache>>,
     origins: Option<Arc<Origins>>,
+    attachments: Option<Arc<dyn attachments::AttachmentTexts>>,
     searcher: Option<std::sync::Weak<()>>,
     accents: Accents,
     pub thread_rule: thread_id::ThreadRule,
@@ -121,6 +123,7 @@ impl Reader {
             recent: Arc::default(),
             sort_cache: Arc::default(),
             origins: None,
+            attachments: None,
             searcher: None,
             accents,
             thread_rule,

@@ -10,10 +10,12 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use message::collation::Accents;
 use message::search::Needle;
+use message::source::Source;
 use message::{Envelope, Limits, MimePart};
 use model::MailboxId;
 use store::body::Body;
 
+use super::attachments::{self, AttachmentTexts};
 use super::window::Window;
 use super::{PARSE_BYTES_MAX, ReadError, Reader};
 use crate::api::now::Now;
@@ -46,6 +48,10 @@ impl Reader {
         let mut window = self.window(mailbox, message)?;
         let root = message::parse_source(&mut window, &Limits::default()).root;
         message::search::searchable_text(&root, &mut window, take);
+
+        let extracted = attachments::text_of(self.attachments.as_deref(), message, &root, &mut window)?;
+        take(message::search::Region::Body, &message::collation::folded(&extracted));
+        take(message::search::Region::Body, "\n");
         window.checked(())
     }
 
@@ -79,8 +85,18 @@ impl Reader {
 
             let header = &self.header_or_read(header.clone()?, mailbox, message)?;
             let open = &mut || self.window(mailbox, message);
-            Search { open, message, header, searcher, thread_rule: self.thread_rule, whole: None }
-                .is_match(&prepared)
+            let attachments = self.attachments.as_deref();
+            Search {
+                open,
+                message,
+                header,
+                searcher,
+                attachments,
+                extracted: None,
+                thread_rule: self.thread_rule,
+                whole: None,
+            }
+            .is_match(&prepared)
         };
 
         if prepared.cost() < WHOLE_MESSAGE {
@@ -106,6 +122,8 @@ impl Query {
             message,
             header: &header,
             searcher: None,
+            attachments: None,
+            extracted: None,
             thread_rule: Default::default(),
             whole: None,
         }
@@ -204,6 +222,9 @@ struct Search<'a> {
     /// A header with at least the fields that the query needs.
     header: &'a [u8],
     searcher: Option<&'a Weak<()>>,
+    attachments: Option<&'a dyn AttachmentTexts>,
+    /// The text of the attachments, once a key has needed it.
+    extracted: Option<String>,
     thread_rule: ThreadRule,
     whole: Option<(MimePart, Window)>,
 }
@@ -237,8 +258,8 @@ impl Search<'_> {
             }
             PreparedQuery::Sent { day, before } => Ok(self.was_sent(*day, *before)),
             PreparedQuery::Header(name, needle) => Ok(needle.is_in_field(self.header, name.as_bytes())),
-            PreparedQuery::Body(needle) => self.scan(|root, window| needle.is_in_body(root, window)),
-            PreparedQuery::Text(needle) => self.scan(|root, window| needle.is_in_message(root, window)),
+            PreparedQuery::Body(needle) => self.scan(needle, Needle::is_in_body),
+            PreparedQuery::Text(needle) => self.scan(needle, Needle::is_in_message),
         }
     }
 
@@ -249,8 +270,12 @@ impl Search<'_> {
         sent.is_some_and(|sent| if before { sent < day } else { sent >= day })
     }
 
-    /// Runs a search over the message's tree of parts and its octets.
-    fn scan(&mut self, search: impl FnOnce(&MimePart, &mut Window) -> bool) -> Result<bool, ReadError> {
+    /// Runs a search over the message's tree of parts and its octets, and then over the text of its attachments.
+    fn scan(
+        &mut self,
+        needle: &Needle,
+        search: fn(&Needle, &MimePart, &mut dyn Source) -> bool,
+    ) -> Result<bool, ReadError> {
         let (root, window) = match &mut self.whole {
             Some(whole) => whole,
             unread @ None => {
@@ -258,7 +283,11 @@ impl Search<'_> {
                 unread.insert((message::parse_source(&mut window, &Limits::default()).root, window))
             }
         };
-        let found = search(root, window);
+        // An extractor that is down fails no search.
+        let extract =
+            |window| attachments::text_of(self.attachments, self.message, root, window).unwrap_or_default();
+        let found = search(needle, root, window)
+            || needle.is_in_str(self.extracted.get_or_insert_with(|| extract(window)));
         window.checked(found)
     }
 }

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use futures::future::BoxFuture;
 
+use super::kerberos::{KerberosExchange, KerberosProgress};
 use super::login::LoginNames;
 use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits};
 use crate::mechanism::{Mechanism, SaslMachine, SaslStep};
@@ -21,6 +22,7 @@ pub struct SaslExchange {
     user: String,
     /// The login and its entry. Set only if the entry has SCRAM keys and may log in from this address.
     entry: Option<(Lookup, PassdbEntry)>,
+    kerberos: Option<KerberosExchange>,
 }
 
 /// The next step of a [`SaslExchange`].
@@ -44,12 +46,18 @@ impl Authenticator {
         Box::pin(async move {
             let mechanism =
                 Mechanism::from_name(mechanism).filter(|mechanism| self.mechanisms.contains(mechanism))?;
-            let loopback = self.is_local(facts.sender());
-            let forbidden = mechanism.is_plaintext() && !self.plaintext_allowed(facts.tls, loopback);
+            let forbidden = mechanism.is_plaintext() && self.forbids_plaintext(&facts);
 
             let (machine, step) = SaslMachine::start(mechanism, initial);
-            let mut exchange =
-                SaslExchange { machine, mechanism, refusal: None, facts, user: String::new(), entry: None };
+            let mut exchange = SaslExchange {
+                machine,
+                mechanism,
+                refusal: None,
+                facts,
+                user: String::new(),
+                entry: None,
+                kerberos: None,
+            };
             if forbidden {
                 let checked = self.conclude(LoginOutcome::PlaintextForbidden, "", &facts, now);
                 return Some((exchange, SaslProgress::Finished(checked)));
@@ -85,6 +93,7 @@ impl Authenticator {
                 }
             },
             step @ (SaslStep::Challenge(_)
+            | SaslStep::Token(_)
             | SaslStep::Verify { .. }
             | SaslStep::VerifyMaster { .. }
             | SaslStep::Done { .. }
@@ -126,6 +135,7 @@ impl Authenticator {
                 self.split_names(&exchange.user).audit(&outcome, &exchange.facts);
                 self.finish(exchange, outcome, now)
             }
+            SaslStep::Token(token) => self.advance_kerberos(exchange, token, now).await,
             SaslStep::Failed(failure) => {
                 tracing::debug!(%failure, service = exchange.facts.service, "SASL conversation");
                 self.finish(exchange, LoginOutcome::BadCredentials, now)
@@ -133,6 +143,33 @@ impl Authenticator {
             // A mechanism requests keys only once, and that request was handled above.
             SaslStep::NeedKeys { .. } => self.finish(exchange, LoginOutcome::BadCredentials, now),
         }
+    }
+
+    async fn advance_kerberos(
+        &self,
+        exchange: &mut SaslExchange,
+        token: Vec<u8>,
+        now: Instant,
+    ) -> SaslProgress {
+        let outcome = match self.kerberos_step(exchange.kerberos.take(), token).await {
+            Ok(KerberosProgress::Challenge(state, challenge)) => {
+                exchange.kerberos = Some(state);
+                return SaslProgress::Challenge(challenge);
+            }
+            Ok(KerberosProgress::Proved(proof)) => {
+                exchange.user.clone_from(&proof.principals.client);
+                self.admit_principal(&proof, &exchange.facts).await
+            }
+            Ok(KerberosProgress::Refused(why)) => {
+                tracing::info!(?why, remote = %exchange.facts.remote, "a Kerberos ticket was refused");
+                Ok(LoginOutcome::BadCredentials)
+            }
+            Err(unavailable) => Err(unavailable),
+        };
+
+        let outcome = outcome.unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why));
+        let outcome = self.apply_hook(outcome, &exchange.facts).await;
+        self.finish(exchange, outcome, now)
     }
 
     fn finish(&self, exchange: &SaslExchange, outcome: LoginOutcome, now: Instant) -> SaslProgress {

@@ -83,7 +83,7 @@ impl Authenticator {
         facts: &LoginContext,
         now: Instant,
     ) -> LoginVerdict {
-        if !self.plaintext_allowed(facts.tls, self.is_local(facts.sender())) {
+        if self.forbids_plaintext(facts) {
             return self.conclude(LoginOutcome::PlaintextForbidden, names.user, facts, now);
         }
 

@@ -11,6 +11,7 @@
 mod app_login;
 mod exchange;
 mod hash_queue;
+mod kerberos;
 mod login;
 mod lookup_turns;
 mod recipient;
@@ -51,6 +52,7 @@ use users::UserResolver;
 
 pub use app_login::AppAccess;
 pub use exchange::{SaslExchange, SaslProgress};
+pub use kerberos::KerberosOptions;
 
 /// Limits the blocking threads that wait for user databases, so that a slow one cannot take them all.
 const LOOKUPS_MAX: usize = 64;
@@ -157,13 +159,25 @@ pub struct LoginContext {
     pub peer: IpAddr,
     /// The proxy or webmail server that reported the client's address with XCLIENT or ID.
     pub forwarder: Option<IpAddr>,
+    /// The address to which the client has connected, if it is known.
+    pub local: Option<IpAddr>,
     pub tls: bool,
+    /// True if an MTA has the connection, and decides whether a password needs TLS.
+    pub mta_decides_plaintext: bool,
 }
 
 impl LoginContext {
     /// A connection without a load balancer in between.
     pub fn direct(service: &'static str, remote: IpAddr, tls: bool) -> Self {
-        Self { service, remote, peer: remote, forwarder: None, tls }
+        Self {
+            service,
+            remote,
+            peer: remote,
+            forwarder: None,
+            local: None,
+            tls,
+            mta_decides_plaintext: false,
+        }
     }
 
     /// The host that sends the password.
@@ -251,6 +265,7 @@ pub type LoginHook = Box<
 #[derive(ThreadSafe)]
 pub struct Authenticator {
     pub login_hook: Option<LoginHook>,
+    pub kerberos: Option<KerberosOptions>,
     users: Arc<UserResolver>,
     app_passwords: OnceLock<FetchPasswords>,
     lookups: Arc<Semaphore>,
@@ -289,6 +304,7 @@ impl Authenticator {
             users,
             app_passwords: OnceLock::new(),
             login_hook: None,
+            kerberos: None,
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             lookup_turns: LookupTurns::default(),
             master_separator: options.master_separator,
@@ -319,7 +335,7 @@ impl Authenticator {
                 Some(digest) => self.users.passdbs.iter().all(|passdb| {
                     passdb.driver.supports_scram(digest) || passdb.handles(Mechanism::OauthBearer)
                 }),
-                None => plaintext,
+                None => plaintext || !mechanism.is_plaintext(),
             })
             .map(|mechanism| mechanism.name())
             .collect()
@@ -333,6 +349,10 @@ impl Authenticator {
             PlaintextPolicy::Loopback | PlaintextPolicy::Trusted => tls || loopback,
             PlaintextPolicy::Always => true,
         }
+    }
+
+    fn forbids_plaintext(&self, facts: &LoginContext) -> bool {
+        !facts.mta_decides_plaintext && !self.plaintext_allowed(facts.tls, self.is_local(facts.sender()))
     }
 
     /// Whether the plaintext policy treats this address like loopback.

@@ -1,4 +1,4 @@
-//! Asks the user databases about a user who has logged in already. Nothing here counts or is logged as a login.
+//! Asks the user databases about a user without a new login. Nothing here counts or is logged as a login.
 
 use std::net::Ipv4Addr;
 
@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 use super::login::LoginNames;
 use super::{AppAccess, Authenticator, LoginContext, LoginOutcome, UserRecord};
 use crate::mechanism::{Mechanism, Password};
-use crate::passdb::{Lookup, Secret, Unavailable};
+use crate::passdb::{Lookup, NO_PASSWORD, PassdbEntry, Secret, Unavailable};
 
 /// What a client has presented at its login.
 #[derive(Clone)]
@@ -23,7 +23,56 @@ pub enum MarkScope {
     AccessAndPassword,
 }
 
+/// What the passdbs say of a login without its password.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Prospect {
+    /// The right password would be accepted, as far as a lookup shows.
+    Possible,
+    NoPassword,
+    Refused(String),
+}
+
 impl Authenticator {
+    /// Goes through the passdbs as an IMAP login would. No database gets a password to check.
+    pub async fn prospect(&self, user: &str) -> Result<Prospect, Unavailable> {
+        let refused = |why: &str| Prospect::Refused(why.to_owned());
+        let Some(name) = self.client_name(user) else { return Ok(refused("the name is not allowed")) };
+        let lookup = Lookup::imap_probe(&name);
+
+        let mut prospect = refused("no passdb has the user");
+        for passdb in self.users.passdbs.iter().filter(|passdb| passdb.handles(lookup.mechanism)) {
+            let asked = passdb.clone();
+            let probe = lookup.clone();
+            let found = self.resolve(move |_| asked.query(&probe)).await?.filter(|entry| !entry.is_implied);
+            let is_blind = passdb.driver.needs_password() || !passdb.driver.finds_all_users();
+            let assumed = || {
+                (is_blind && passdb.is_asked_for(&name))
+                    .then(|| PassdbEntry::new(name.clone(), Secret::Never))
+            };
+            let Some(entry) = found.or_else(assumed) else { continue };
+
+            prospect = match entry.refusal.as_deref() {
+                Some(NO_PASSWORD) => Prospect::NoPassword,
+                Some(why) => refused(why),
+                None => match self.authorize(&lookup, entry, None).await? {
+                    LoginOutcome::Ok(_) => return Ok(Prospect::Possible),
+                    LoginOutcome::BadCredentials
+                    | LoginOutcome::Disabled
+                    | LoginOutcome::TemporaryFailure(_)
+                    | LoginOutcome::PlaintextForbidden => {
+                        refused("the user is disabled, or no userdb has the user")
+                    }
+                },
+            };
+            if !passdb.rules.continue_on_failure {
+                return Ok(prospect);
+            }
+        }
+
+        let has_tickets = self.kerberos.is_some() && self.lookup(user).await?.is_some();
+        Ok(if has_tickets { Prospect::Possible } else { prospect })
+    }
+
     /// Whether the client that has logged in as `record` would also be admitted by the service in `facts`. The
     /// services of an app password limit only where it logs in.
     pub async fn admits_too(

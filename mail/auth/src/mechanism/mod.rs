@@ -1,7 +1,7 @@
 //! SASL mechanisms as state machines without I/O. Each takes a client response and returns the next step.
 //!
 //! PLAIN and LOGIN end with `Verify`, which leaves the password check to the caller. SCRAM requests the
-//! user's keys and checks the proof itself.
+//! user's keys and checks the proof itself. GSSAPI leaves each of its tokens to the caller.
 
 mod bearer;
 mod login;
@@ -16,6 +16,8 @@ use crate::scheme::{ScramDigest, ScramKeys};
 
 /// A longer response fails the exchange.
 pub const RESPONSE_BYTES_MAX: usize = 8192;
+/// The same for GSSAPI. A ticket from Active Directory lists its user's groups.
+const TICKET_BYTES_MAX: usize = 48_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
@@ -25,11 +27,19 @@ pub enum Mechanism {
     ScramSha1,
     OauthBearer,
     Xoauth2,
+    Gssapi,
 }
 
 impl Mechanism {
-    pub const ALL: [Self; 6] =
-        [Self::ScramSha256, Self::ScramSha1, Self::Plain, Self::Login, Self::OauthBearer, Self::Xoauth2];
+    pub const ALL: [Self; 7] = [
+        Self::Gssapi,
+        Self::ScramSha256,
+        Self::ScramSha1,
+        Self::Plain,
+        Self::Login,
+        Self::OauthBearer,
+        Self::Xoauth2,
+    ];
 
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
@@ -43,6 +53,7 @@ impl Mechanism {
             Self::ScramSha1 => "SCRAM-SHA-1",
             Self::OauthBearer => "OAUTHBEARER",
             Self::Xoauth2 => "XOAUTH2",
+            Self::Gssapi => "GSSAPI",
         }
     }
 
@@ -53,14 +64,14 @@ impl Mechanism {
 
     /// Whether the client sends the password or the token itself.
     pub fn is_plaintext(self) -> bool {
-        self.scram_digest().is_none()
+        self.scram_digest().is_none() && self != Self::Gssapi
     }
 
     pub fn scram_digest(self) -> Option<ScramDigest> {
         match self {
             Self::ScramSha256 => Some(ScramDigest::Sha256),
             Self::ScramSha1 => Some(ScramDigest::Sha1),
-            Self::Plain | Self::Login | Self::OauthBearer | Self::Xoauth2 => None,
+            Self::Plain | Self::Login | Self::OauthBearer | Self::Xoauth2 | Self::Gssapi => None,
         }
     }
 }
@@ -103,6 +114,8 @@ pub enum SaslStep {
         user: String,
         digest: ScramDigest,
     },
+    /// A token of GSSAPI, which only the Kerberos library can read.
+    Token(Vec<u8>),
     /// The client has proved its identity.
     Done {
         user: String,
@@ -137,6 +150,7 @@ enum State {
     Bearer(Mechanism),
     Login(login::Login),
     Scram(Box<Scram>),
+    Gssapi,
     Over,
 }
 
@@ -146,6 +160,7 @@ impl SaslMachine {
     pub fn start(mechanism: Mechanism, initial: Option<&[u8]>) -> (Self, SaslStep) {
         let state = match mechanism {
             Mechanism::Plain => State::Plain,
+            Mechanism::Gssapi => State::Gssapi,
             Mechanism::OauthBearer | Mechanism::Xoauth2 => State::Bearer(mechanism),
             Mechanism::Login => State::Login(login::Login::default()),
             Mechanism::ScramSha256 => State::Scram(Box::new(Scram::new(ScramDigest::Sha256))),
@@ -155,7 +170,7 @@ impl SaslMachine {
         let step = match (initial, &mut conversation.state) {
             (Some(response), _) => conversation.respond(response),
             (None, State::Login(login)) => login.prompt(),
-            (None, State::Plain | State::Bearer(_) | State::Scram(_) | State::Over) => {
+            (None, State::Plain | State::Bearer(_) | State::Scram(_) | State::Gssapi | State::Over) => {
                 SaslStep::Challenge(Vec::new())
             }
         };
@@ -164,7 +179,9 @@ impl SaslMachine {
 
     /// Handles the client's response to the last challenge.
     pub fn respond(&mut self, response: &[u8]) -> SaslStep {
-        if response.len() > RESPONSE_BYTES_MAX {
+        let bytes_max =
+            if matches!(self.state, State::Gssapi) { TICKET_BYTES_MAX } else { RESPONSE_BYTES_MAX };
+        if response.len() > bytes_max {
             self.state = State::Over;
             return SaslStep::Failed(SaslFailure::Malformed);
         }
@@ -173,6 +190,7 @@ impl SaslMachine {
             State::Bearer(mechanism) => bearer::respond(*mechanism, response),
             State::Login(login) => login.respond(response),
             State::Scram(scram) => scram.respond(response),
+            State::Gssapi => SaslStep::Token(response.to_vec()),
             State::Over => SaslStep::Failed(SaslFailure::OutOfOrder),
         };
         self.end_if_final(step)
@@ -182,7 +200,7 @@ impl SaslMachine {
     pub fn keys(&mut self, keys: ScramKeys) -> SaslStep {
         let step = match &mut self.state {
             State::Scram(scram) => scram.keys(keys),
-            State::Plain | State::Bearer(_) | State::Login(_) | State::Over => {
+            State::Plain | State::Bearer(_) | State::Login(_) | State::Gssapi | State::Over => {
                 SaslStep::Failed(SaslFailure::OutOfOrder)
             }
         };
@@ -191,7 +209,7 @@ impl SaslMachine {
 
     fn end_if_final(&mut self, step: SaslStep) -> SaslStep {
         match step {
-            SaslStep::Challenge(_) | SaslStep::NeedKeys { .. } => {}
+            SaslStep::Challenge(_) | SaslStep::NeedKeys { .. } | SaslStep::Token(_) => {}
             SaslStep::Verify { .. }
             | SaslStep::VerifyMaster { .. }
             | SaslStep::Done { .. }

@@ -11,6 +11,8 @@ use crate::passdb::{Network, PassdbEntry, ReturnedName, Secret};
 use crate::scheme::{Scheme, SchemeError, StoredPassword};
 use crate::variables::Template;
 
+/// The one refusal that does not apply to a login with a Kerberos ticket.
+pub(crate) const NO_PASSWORD: &str = "the user's password is empty or locked";
 /// The restrictions that Roost enforces.
 const ENFORCED: [&str; 6] =
     ["allow_nets", "allow_real_nets", "nologin", "fail", "noauthenticate", "proxy_maybe"];
@@ -88,7 +90,12 @@ pub(super) fn check_restrictions(
     entry: &PassdbEntry,
     columns: impl Iterator<Item = String>,
 ) -> Result<(), String> {
-    let is_enforced = |key: &str| ENFORCED.contains(&key) || (key == "host" && is_set(entry, "proxy_maybe"));
+    // With `proxy_maybe`, Dovecot serves a user of its own host even if `proxy` is set too.
+    let is_decided_by_host = |key: &str| {
+        is_set(entry, "proxy_maybe")
+            && (key == "host" || (key == "proxy" && entry.extra.contains_key("host")))
+    };
+    let is_enforced = |key: &str| ENFORCED.contains(&key) || is_decided_by_host(key);
     let is_unknown = |key: &&String| is_restriction(key) && !is_enforced(key) && is_set(entry, key);
     if let Some(key) = entry.extra.keys().find(is_unknown) {
         return Err(format!("Roost cannot obey the field {key:?}"));
@@ -112,6 +119,7 @@ pub(super) fn refuse_other_host(entry: &mut PassdbEntry, local_hosts: &[String])
     entry.refusal = Some(format!("the user's host {host:?} is not in auth.local_hosts"));
     entry.password = Secret::Never;
     // This is what the field means for another host, and [`refusal`] finds it.
+    entry.extra.remove("proxy_maybe");
     entry.extra.insert("proxy".to_owned(), "yes".to_owned());
 }
 
@@ -224,7 +232,7 @@ pub(super) fn set_password(
     if hash.is_empty() && is_set(entry, "nopassword") {
         entry.password = Secret::Any;
     } else if hash.is_empty() || is_locked {
-        entry.refusal = Some("the user's password is empty or locked".to_owned());
+        entry.refusal = Some(NO_PASSWORD.to_owned());
     } else {
         entry.password = Secret::Stored(stored(written, default)?);
     }

@@ -2,6 +2,7 @@
 
 mod external;
 mod fields;
+mod files;
 mod fixed;
 pub mod fuzz;
 mod listing;
@@ -20,8 +21,9 @@ use std::sync::Arc;
 
 pub(crate) use external::ExternalDatabase;
 pub use external::{ExternalDriver, ExternalOptions, SecretText, UserFields, UserRow, UserSource};
-pub(crate) use fields::refusal;
+pub(crate) use fields::{NO_PASSWORD, refusal};
 pub use fields::{autoexpunge_mailbox, decode_text, has_unenforced_restriction, is_known_field};
+pub use files::check_readable as check_passwd_file;
 pub use fixed::{StaticPassdb, StaticPassdbOptions};
 pub use listing::{ListedUser, UserRange};
 pub use lookup::{Lookup, LookupPurpose};

@@ -13,6 +13,7 @@ use model::user::UserName;
 use nfs_compat::{ErrorKind, Fs};
 use parking_lot::Mutex;
 
+use super::files;
 use super::{
     AccountStorage, ListedUser, Lookup, Passdb, PassdbEntry, PasswdFile, PasswdFileOptions, Unavailable,
     UserRange,
@@ -104,9 +105,9 @@ impl PasswdFiles {
     }
 
     fn exists(&self, path: &Path) -> Result<bool, Unavailable> {
-        match self.fs.exists(path) {
-            Err(error) if error.kind == ErrorKind::NotADirectory => Ok(false),
-            exists => exists.map_err(unavailable),
+        match files::stamp(&*self.fs, path) {
+            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
+            found => found.map(|_| true).map_err(unavailable),
         }
     }
 
@@ -118,8 +119,8 @@ impl PasswdFiles {
             return Ok(Vec::new());
         };
 
-        let entries = self.fs.read_dir(&self.options.directory()).map_err(unavailable)?;
-        let names = entries.into_iter().filter_map(|entry| entry.name.into_string().ok());
+        let entries = files::names_in(&*self.fs, &self.options.directory()).map_err(unavailable)?;
+        let names = entries.into_iter().filter_map(|name| name.into_string().ok());
         Ok(names
             .filter_map(|name| Some(name.strip_prefix(before)?.strip_suffix(after)?.to_owned()))
             .collect())
@@ -137,7 +138,7 @@ impl Passdb for PasswdFiles {
     }
 
     fn check_readable(&self) -> Result<(), Unavailable> {
-        self.fs.metadata(&self.options.directory()).map(drop).map_err(unavailable)
+        files::stamp(&*self.fs, &self.options.directory()).map(drop).map_err(unavailable)
     }
 
     fn users(&self, range: &UserRange) -> Result<Vec<ListedUser>, Unavailable> {

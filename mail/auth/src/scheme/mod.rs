@@ -162,17 +162,7 @@ impl StoredPassword {
             return Self::of(default, Encoding::Default, text);
         };
 
-        let (name, encoding) = match prefix.rsplit_once('.') {
-            Some((name, suffix)) if suffix.eq_ignore_ascii_case("hex") => (name, Encoding::Hex),
-            Some((name, suffix))
-                if suffix.eq_ignore_ascii_case("b64") || suffix.eq_ignore_ascii_case("base64") =>
-            {
-                (name, Encoding::Base64)
-            }
-            Some(_) | None => (prefix, Encoding::Default),
-        };
-        let scheme =
-            Scheme::from_name(name).ok_or_else(|| SchemeError::Unknown(name.chars().take(40).collect()))?;
+        let (scheme, encoding) = parse_name(prefix)?;
         Self::of(scheme, encoding, hash)
     }
 
@@ -329,6 +319,42 @@ pub fn hash(scheme: Scheme, password: &str) -> Result<String, SchemeError> {
         | Scheme::LdapMd5 => STANDARD.encode(digest::make(scheme, bytes)),
     };
     Ok(format!("{{{}}}{text}", scheme.name()))
+}
+
+/// Like [`hash`], for a name that may be an alias or end with an encoding, as in `SHA512.HEX`. The result has that name.
+pub fn hash_as(name: &str, password: &str) -> Result<String, SchemeError> {
+    let (scheme, encoding) = parse_name(name)?;
+    let made = hash(scheme, password)?;
+    let text = made.split_once('}').map_or("", |(_, text)| text);
+
+    let raw =
+        || if digest::is_digest(scheme) { digest::make(scheme, password.as_bytes()) } else { text.into() };
+    let text = match encoding {
+        Encoding::Default => text.to_owned(),
+        Encoding::Base64 => STANDARD.encode(raw()),
+        Encoding::Hex => hex::encode(raw()),
+    };
+    Ok(format!("{{{}}}{text}", name.to_ascii_uppercase()))
+}
+
+/// Fails unless [`hash_as`] knows the name.
+pub fn check_name(name: &str) -> Result<(), SchemeError> {
+    parse_name(name).map(drop)
+}
+
+fn parse_name(prefix: &str) -> Result<(Scheme, Encoding), SchemeError> {
+    let (name, encoding) = match prefix.rsplit_once('.') {
+        Some((name, suffix)) if suffix.eq_ignore_ascii_case("hex") => (name, Encoding::Hex),
+        Some((name, suffix))
+            if suffix.eq_ignore_ascii_case("b64") || suffix.eq_ignore_ascii_case("base64") =>
+        {
+            (name, Encoding::Base64)
+        }
+        Some(_) | None => (prefix, Encoding::Default),
+    };
+    let scheme =
+        Scheme::from_name(name).ok_or_else(|| SchemeError::Unknown(name.chars().take(40).collect()))?;
+    Ok((scheme, encoding))
 }
 
 /// Whether the text is acceptable as a password. NUL ends a password in some schemes but not in others, so it

@@ -23,7 +23,7 @@ pub struct Limits {
 impl Limits {
     /// Enough for an unauthenticated client to list capabilities, start TLS and log in.
     pub const BEFORE_LOGIN: Self =
-        Self { line_bytes_max: 8 << 10, command_bytes_max: 16 << 10, swallow_bytes_max: 64 << 10 };
+        Self { line_bytes_max: 36 << 10, command_bytes_max: 40 << 10, swallow_bytes_max: 64 << 10 };
 
     /// Returns the limits for a user whose scripts may be up to `script_bytes_max` long.
     pub fn after_login(script_bytes_max: usize) -> Self {

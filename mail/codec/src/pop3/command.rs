@@ -4,7 +4,7 @@ use super::Secret;
 
 /// Maximum length of a command. RFC 2449 §4 requires 255 octets, but SASL initial responses need more (RFC
 /// 5034 §4).
-pub const COMMAND_BYTES_MAX: usize = 12_288;
+pub const COMMAND_BYTES_MAX: usize = 36 << 10;
 
 /// A parsed POP3 command.
 #[derive(Clone, Debug, PartialEq, Eq)]

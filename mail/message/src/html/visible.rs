@@ -9,7 +9,7 @@ use crate::text::{TakeText, TextKind};
 
 /// Text is passed on when there is this much.
 const PIECE_BYTES: usize = 8 << 10;
-/// The targets of further links in a part are left out.
+/// The targets of further links in a part, and the descriptions of further images, are left out.
 pub(super) const LINK_BYTES_MAX: usize = 256 << 10;
 /// Longer than the name of any element or attribute that matters here.
 const NAME_BYTES_MAX: usize = 16;
@@ -36,7 +36,7 @@ pub(super) struct VisibleText<'a, 't> {
     tag_kind: TagKind,
     tag: Vec<u8>,
     last_start_tag: Vec<u8>,
-    /// Collected only for links.
+    /// Collected only for links and images.
     attribute: Vec<u8>,
 }
 
@@ -124,6 +124,10 @@ impl<'a, 't> VisibleText<'a, 't> {
         Some(state)
     }
 
+    fn is_in_searched_attribute(&self) -> bool {
+        matches!((self.tag.as_slice(), self.attribute.as_slice()), (b"a", b"href") | (b"img", b"alt"))
+    }
+
     fn close_element(&mut self) {
         self.is_hidden = false;
         if self.tag == b"blockquote" {
@@ -204,19 +208,19 @@ impl Emitter for VisibleText<'_, '_> {
     }
 
     fn push_attribute_name(&mut self, bytes: &[u8]) {
-        if self.tag == b"a" {
+        if self.tag == b"a" || self.tag == b"img" {
             push_within(&mut self.attribute, bytes, NAME_BYTES_MAX);
         }
     }
 
     fn init_attribute_value(&mut self) {
-        if self.attribute == b"href" {
+        if self.is_in_searched_attribute() {
             push_within(&mut self.links, b" ", LINK_BYTES_MAX);
         }
     }
 
     fn push_attribute_value(&mut self, bytes: &[u8]) {
-        if self.attribute == b"href" {
+        if self.is_in_searched_attribute() {
             push_within(&mut self.links, bytes, LINK_BYTES_MAX);
         }
     }

@@ -88,6 +88,10 @@ impl AccountState {
                 let metadata = &mut self.account_changed(effects).metadata;
                 registers::join_key(metadata, key, value.clone(), by.stamp);
             }
+            // Another site has adopted a script that the user has replaced since.
+            Op::ScriptPut { name, .. }
+                if by.stamp == Stamp::ZERO
+                    && self.facts.metadata.contains_key(&super::replaced_script_key(name)) => {}
             Op::ScriptPut { name, text, observed } => {
                 self.account_changed(effects).scripts.put(name, text, *observed, (by.stamp, by.dot));
             }

@@ -296,6 +296,7 @@ impl AccountState {
         registers::merge_keys(&mut ours.metadata, &theirs.metadata);
         if parts.covers(&Register::Scripts.id()) {
             ours.scripts.merge(&theirs.scripts, sight);
+            ours.scripts.remove_adopted(|name| ours.metadata.contains_key(&super::replaced_script_key(name)));
         }
 
         ours.deliveries.merge(&theirs.deliveries);

@@ -52,6 +52,7 @@ pub use explain::{EntryExplanation, ExplainedTag};
 pub use mailbox::{ClaimKind, Horizon, Mailbox, NameClaim, STRIPE_0_END};
 pub use merge::{InferredRemovals, StateMergeError};
 pub use partial::PartialState;
+pub use registers::replaced_script_key;
 pub use registers::{Home, ShownScript};
 
 use crate::op::{Generations, MailboxPath, QualifiedUid};

@@ -231,6 +231,16 @@ impl ScriptRegisters {
         self.remove_observed(name, observed);
     }
 
+    /// Removes the adopted version of each script that `is_replaced`.
+    pub(super) fn remove_adopted(&mut self, is_replaced: impl Fn(&str) -> bool) {
+        self.versions.retain(|name, versions| {
+            if versions.contains_key(&Stamp::ZERO) && is_replaced(name) {
+                versions.remove(&Stamp::ZERO);
+            }
+            !versions.is_empty()
+        });
+    }
+
     pub(super) fn activate(&mut self, name: Option<String>, stamp: Stamp) {
         Lww::join(&mut self.active, name, stamp);
     }
@@ -305,6 +315,12 @@ impl ScriptRegisters {
             canon.number(active.stamp().get()).optional(active.get().as_ref().map(String::as_bytes));
         }
     }
+}
+
+/// The account's metadata key which says that the adopted version of a script was edited or deleted. Each site adopts
+/// that version with an operation of its own, which may arrive after the change.
+pub fn replaced_script_key(name: &str) -> String {
+    format!("/private/vendor/roost/replaced-script/{name}")
 }
 
 fn conflict_suffix(stamp: Stamp) -> String {

@@ -31,6 +31,8 @@ pub struct Envelope {
     pub recipient: Arc<str>,
     /// The value of the `Message-ID` field, for the log; empty if there is none.
     pub message_id: Arc<str>,
+    /// If true, the detail in `recipient` names no mailbox.
+    pub ignores_detail: bool,
 }
 
 /// Identifies a recipient within one LMTP session.

@@ -89,7 +89,12 @@ impl Imap {
     }
 
     pub(super) fn subscribe(&mut self, mailbox: &WireMailbox, on: bool) -> StartResult {
-        let name = self.name(mailbox)?;
+        // Release 0.3.0 has adopted subscriptions to shared INBOXes under their long names.
+        let is_stored = |name: &model::MailboxName| {
+            self.user.as_ref().is_some_and(|user| user.snapshot.is_subscribed(name))
+        };
+        let stored = mailbox.name(self.options.names).ok().filter(is_stored);
+        let name = stored.map_or_else(|| self.name(mailbox), Ok)?;
         let text = if on { "Subscribed" } else { "Unsubscribed" };
         self.request_account(Change::Subscribe { name, on }, OnReply::RespondOk(text))
     }

@@ -649,7 +649,11 @@ impl Imap {
 
     /// Decodes a mailbox name from the client, or returns the NO response.
     fn name(&self, mailbox: &WireMailbox) -> Result<MailboxName, TaggedReply> {
-        mailbox.name(self.options.names).map_err(|error| no(Code::Cannot, error.to_string()))
+        let name = mailbox.name(self.options.names).map_err(|error| no(Code::Cannot, error.to_string()))?;
+        let short = self.options.sharing.as_ref().and_then(|sharing| sharing.short_inbox_name(&name));
+        let is_personal =
+            self.user.as_ref().is_some_and(|user| user.guest.is_none() && self.host_of(&name).is_none());
+        Ok(short.filter(|_| !is_personal).unwrap_or(name))
     }
 }
 

@@ -134,6 +134,7 @@ impl Delivering {
         };
 
         let envelope = Envelope {
+            ignores_detail: false,
             sender: Arc::clone(&self.sender),
             recipient: address.into(),
             message_id: Arc::clone(&self.message_id),

@@ -26,7 +26,7 @@ fn a_sender_gets_one_reply_per_period_and_the_message_is_kept() {
     let remembered = reply(&outcome).unwrap().remembered.unwrap();
     assert_eq!(remembered.seconds, 600);
     let text = answer(&outcome).unwrap();
-    assert!(text.contains("\r\nFrom: <roadrunner+fast@acme.example.com>\r\n"), "{text}");
+    assert!(text.contains("\r\nFrom: <roadrunner@acme.example.com>\r\n"), "{text}");
     assert!(text.ends_with("\r\n\r\nGone running\r\n"), "{text}");
     let again = Ada { remembered: [remembered.key].into(), ..Ada::default() };
     assert_eq!(again.summary(SCRIPT, ROADRUNNER), "INBOX");
@@ -53,7 +53,8 @@ fn automated_list_and_indirect_mail_gets_no_reply() {
         kept(&Ada { sender, ..Ada::default() }, ROADRUNNER);
     }
     let to_alias = ROADRUNNER.replace("roadrunner@", "RR@");
-    assert!(answer(&ada.outcome(SCRIPT, &to_alias)).is_some());
+    let from_alias = answer(&ada.outcome(SCRIPT, &to_alias)).unwrap().to_lowercase();
+    assert!(from_alias.contains("\r\nfrom: <rr@acme.example.com>\r\n"), "{from_alias}");
     assert!(answer(&ada.outcome(SCRIPT, &format!("Auto-Submitted: no\r\n{ROADRUNNER}"))).is_some());
 }
 

@@ -5,6 +5,7 @@
 //! - An empty password is never sent, because that bind is anonymous and succeeds (RFC 4513 §5.1.2).
 
 mod attributes;
+mod gssapi;
 mod server;
 
 use auth::passdb::{Lookup, LookupPurpose, UserFields, UserRow, UserSource};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use auth::Unavailable;
-use ldap3::{Ldap, LdapConnAsync, LdapConnSettings};
+use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, StdStream};
 use tls_trust::{Authorities, Check};
 
 use crate::pool::{DatabaseServer, unavailable};
@@ -14,9 +14,31 @@ use crate::{ReadFile, SettingsError};
 #[derive(Clone)]
 pub(super) struct LdapServer {
     url: String,
-    tls: LdapConnSettings,
-    /// The DN and password of the search user.
-    credentials: Option<(String, String)>,
+    tls: TlsOptions,
+    bind: Bind,
+}
+
+#[derive(Clone)]
+pub(super) struct TlsOptions {
+    pub(super) requires_starttls: bool,
+    verifies: bool,
+    /// `None` stands for the system's CAs.
+    authorities: Option<Authorities>,
+}
+
+/// How the search user proves its identity.
+#[derive(Clone)]
+enum Bind {
+    Anonymous,
+    Simple {
+        dn: String,
+        password: String,
+    },
+    /// By the uid at the other end of a UNIX socket.
+    External,
+    Gssapi {
+        keytab: Option<String>,
+    },
 }
 
 impl LdapServer {
@@ -30,23 +52,36 @@ impl LdapServer {
             return Err(SettingsError::Missing("uris"));
         }
 
-        settings.choice("sasl_bind", &[("no", ())])?;
-        let dn = settings.take("dn");
-        let password = settings.take("dnpass");
-        let credentials = match dn {
-            // Without its password the bind would be anonymous, and hidden users would seem not to exist.
-            Some(dn) => Some((dn, password.ok_or(SettingsError::Missing("dnpass"))?)),
-            None => None,
-        };
-
-        let tls = tls(settings, read)?;
+        let bind = Bind::read(settings)?;
+        let tls = TlsOptions::read(settings, read)?;
         urls.iter()
-            .map(|url| Ok(Self { url: complete(url)?, tls: tls.clone(), credentials: credentials.clone() }))
+            .map(|url| Ok(Self { url: complete(url)?, tls: tls.clone(), bind: bind.clone() }))
             .collect()
     }
 
     pub(super) fn anonymous(&self) -> Self {
-        Self { credentials: None, ..self.clone() }
+        Self { bind: Bind::Anonymous, ..self.clone() }
+    }
+}
+
+impl Bind {
+    fn read(settings: &mut Settings) -> Result<Self, SettingsError> {
+        let dn = settings.take("dn");
+        let password = settings.take("dnpass");
+        let keytab = settings.take("sasl_keytab");
+        // Kerberos takes the realm from the host's name.
+        settings.ignore(&["sasl_realm"]);
+
+        if settings.flag("sasl_bind")? {
+            let is_external = settings.choice("sasl_mech", &[("GSSAPI", false), ("EXTERNAL", true)])?;
+            return Ok(if is_external { Self::External } else { Self::Gssapi { keytab } });
+        }
+        settings.ignore(&["sasl_mech", "sasl_authz_id"]);
+        Ok(match dn {
+            // Without its password the bind would be anonymous, and hidden users would seem not to exist.
+            Some(dn) => Self::Simple { dn, password: password.ok_or(SettingsError::Missing("dnpass"))? },
+            None => Self::Anonymous,
+        })
     }
 }
 
@@ -64,19 +99,31 @@ fn complete(url: &str) -> Result<String, SettingsError> {
     }
 }
 
-fn tls(settings: &mut Settings, read: ReadFile<'_>) -> Result<LdapConnSettings, SettingsError> {
-    const CA: &str = "tls_ca_cert_file";
-    let levels = [("hard", true), ("demand", true), ("try", true), ("allow", false), ("never", false)];
-    let verifies = settings.choice("tls_require_cert", &levels)?;
-    let tls = LdapConnSettings::new().set_starttls(settings.flag("tls")?).set_no_tls_verify(!verifies);
-    let Some(file) = settings.take(CA) else { return Ok(tls) };
-    if !verifies {
-        return Ok(tls);
+impl TlsOptions {
+    fn read(settings: &mut Settings, read: ReadFile<'_>) -> Result<Self, SettingsError> {
+        const CA: &str = "tls_ca_cert_file";
+        let levels = [("hard", true), ("demand", true), ("try", true), ("allow", false), ("never", false)];
+        let verifies = settings.choice("tls_require_cert", &levels)?;
+
+        let load = |file: String| {
+            Authorities::from_pem(&read(Path::new(&file))?)
+                .ok_or_else(|| SettingsError::invalid(CA, format!("{file} has no PEM certificate")))
+        };
+        let authorities = settings.take(CA).filter(|_| verifies).map(load).transpose()?;
+        Ok(Self { requires_starttls: settings.flag("tls")?, verifies, authorities })
     }
 
-    let authorities = Authorities::from_pem(&read(Path::new(&file))?)
-        .ok_or_else(|| SettingsError::invalid(CA, format!("{file} has no PEM certificate")))?;
-    Ok(tls.set_config(Arc::new(authorities.client(Check::IssuerAndName).with_no_client_auth())))
+    pub(super) fn client(&self) -> Arc<rustls::ClientConfig> {
+        let check = if self.verifies { Check::IssuerAndName } else { Check::Nothing };
+        let authorities = self.authorities.clone().unwrap_or_else(Authorities::system);
+        Arc::new(authorities.client(check).with_no_client_auth())
+    }
+
+    fn for_library(&self) -> LdapConnSettings {
+        let tls =
+            LdapConnSettings::new().set_starttls(self.requires_starttls).set_no_tls_verify(!self.verifies);
+        if self.authorities.is_some() { tls.set_config(self.client()) } else { tls }
+    }
 }
 
 impl DatabaseServer for LdapServer {
@@ -87,15 +134,27 @@ impl DatabaseServer for LdapServer {
     }
 
     async fn connect(&self) -> Result<Ldap, Unavailable> {
-        let (connection, mut ldap) =
-            LdapConnAsync::with_settings(self.tls.clone(), &self.url).await.map_err(unavailable)?;
+        let opened = if let Bind::Gssapi { keytab } = &self.bind {
+            let bound = super::gssapi::connect(&self.url, &self.tls, keytab.clone()).await;
+            let bound = bound.map_err(|error| Unavailable(format!("cannot bind with GSSAPI: {error}")))?;
+            let settings = LdapConnSettings::new().set_std_stream(StdStream::Unix(bound));
+            LdapConnAsync::with_settings(settings, "ldapi://bound").await
+        } else {
+            LdapConnAsync::with_settings(self.tls.for_library(), &self.url).await
+        };
+        let (connection, mut ldap) = opened.map_err(unavailable)?;
         // The task ends when `ldap` is dropped. Its errors reach the pending request.
         tokio::spawn(connection.drive());
-        if let Some((dn, password)) = &self.credentials {
-            let bound = ldap.simple_bind(dn, password).await.and_then(ldap3::LdapResult::success);
-            bound.map_err(|error| Unavailable(format!("cannot bind as {dn}: {error}")))?;
+
+        let (name, bound) = match &self.bind {
+            Bind::Anonymous | Bind::Gssapi { .. } => return Ok(ldap),
+            Bind::Simple { dn, password } => (dn.as_str(), ldap.simple_bind(dn, password).await),
+            Bind::External => ("this process", ldap.sasl_external_bind().await),
+        };
+        match bound.and_then(ldap3::LdapResult::success) {
+            Ok(_) => Ok(ldap),
+            Err(error) => Err(Unavailable(format!("cannot bind as {name}: {error}"))),
         }
-        Ok(ldap)
     }
 
     async fn close(mut ldap: Ldap) {

@@ -4,14 +4,26 @@ use std::collections::BTreeMap;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::SettingsError;
+use crate::{ReadFile, SettingsError};
 use dovecot_conf::unquote;
 
 /// The pool has its own limits, and always uses UTF-8.
-const IGNORED: [&str; 6] =
-    ["maxconns", "connect_timeout", "read_timeout", "write_timeout", "client_encoding", "charset"];
+const IGNORED: [&str; 9] = [
+    "client_flags",
+    "option_file",
+    "option_group",
+    "maxconns",
+    "connect_timeout",
+    "read_timeout",
+    "write_timeout",
+    "client_encoding",
+    "charset",
+];
 /// MySQL clients treat `localhost` as the default socket, whose path depends on the distribution.
 const MYSQL_SOCKETS: [&str; 2] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"];
+
+const OPTION_FILE_KEYS: [&str; 8] =
+    ["host", "port", "user", "password", "dbname", "ssl_ca", "ssl_cert", "ssl_key"];
 
 type Parameters<'a> = BTreeMap<&'a str, String>;
 
@@ -26,15 +38,64 @@ pub(super) fn urls(driver: &str, connect: &str) -> Result<Vec<String>, SettingsE
         }
         "pgsql" if connect.starts_with("postgres") => Ok(vec![connect.to_owned()]),
         "pgsql" => {
-            let (hosts, parameters) = split(connect, "/var/run/postgresql")?;
-            Ok(hosts
-                .iter()
-                .map(|host| format!("postgres:///?host={}{}", encode(host), query(&parameters)))
-                .collect())
+            split(connect, "/var/run/postgresql").map(|(hosts, parameters)| postgres(&hosts, &parameters))
         }
         "mysql" => split(connect, "localhost").map(|(hosts, parameters)| mysql(&hosts, parameters)),
         _ => Err(SettingsError::invalid("driver", "the supported values are: pgsql, mysql, sqlite")),
     }
+}
+
+fn postgres(hosts: &[String], parameters: &Parameters<'_>) -> Vec<String> {
+    let url = |(index, host): (usize, &String)| {
+        let mut own = parameters.clone();
+        // These have one value for all hosts, or one for each.
+        for (_, list) in own.iter_mut().filter(|(key, _)| ["port", "hostaddr"].contains(key)) {
+            *list = list.split(',').nth(index).unwrap_or(list).to_owned();
+        }
+        format!("postgres:///?host={}{}", encode(host), query(&own))
+    };
+    hosts.iter().enumerate().map(url).collect()
+}
+
+/// Turns libpq's `postgres://a:1,b:2/mail` into one URL for each server.
+pub(super) fn for_each_host(url: &str) -> Vec<String> {
+    let Some((scheme, rest)) = url.split_once("://").filter(|_| url.starts_with("postgres")) else {
+        return vec![url.to_owned()];
+    };
+    let (authority, tail) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+    hosts.split(',').map(|host| format!("{scheme}://{login}{host}{tail}")).collect()
+}
+
+/// Adds what MySQL's `option_file` has and `connect` lacks.
+pub(crate) fn with_option_file(connect: &str, read: ReadFile<'_>) -> Result<String, SettingsError> {
+    let value =
+        |key: &str| connect.split_whitespace().find_map(|word| word.strip_prefix(key)?.strip_prefix('='));
+    let Some(file) = value("option_file") else { return Ok(connect.to_owned()) };
+
+    let mut group = String::new();
+    let mut found = BTreeMap::new();
+    for line in dovecot_conf::read_text(unquote(file).as_ref(), read)?.lines().map(str::trim) {
+        if let Some(name) = line.strip_prefix('[') {
+            group = name.trim_end_matches(']').trim().to_ascii_lowercase();
+        } else if let Some((key, text)) = line.split_once('=')
+            && (group == "client"
+                || value("option_group").is_some_and(|own| own.eq_ignore_ascii_case(&group)))
+        {
+            let key = match key.trim().to_ascii_lowercase().replace('-', "_") {
+                key if key == "database" => "dbname".to_owned(),
+                key if key == "socket" => "host".to_owned(),
+                key => key,
+            };
+            found.insert(key, unquote(text.trim()));
+        }
+    }
+
+    found.retain(|key, _| OPTION_FILE_KEYS.contains(&key.as_str()) && value(key).is_none());
+    let quoted = |(key, text): (&String, &String)| {
+        format!(" {key}='{}'", text.replace('\\', r"\\").replace('\'', r"\'"))
+    };
+    Ok(connect.to_owned() + &found.iter().map(quoted).collect::<String>())
 }
 
 fn mysql(hosts: &[String], mut parameters: Parameters<'_>) -> Vec<String> {
@@ -105,6 +166,26 @@ fn encode(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_forms_for_failover_give_a_url_for_each_server() {
+        assert_eq!(
+            urls("pgsql", "host=a,b port=1,2").unwrap(),
+            ["postgres:///?host=a&port=1", "postgres:///?host=b&port=2"]
+        );
+        assert_eq!(
+            for_each_host("postgres://u:p,w@a:1,b/d?x=1,2"),
+            ["postgres://u:p,w@a:1/d?x=1,2", "postgres://u:p,w@b/d?x=1,2"]
+        );
+    }
+
+    #[test]
+    fn an_option_file_supplies_what_is_missing() {
+        let file = "\u{feff}[mysqld]\r\nuser = mysql\r\n[Client]\r\nuser = u\r\npassword = \"p w\"\r\nhost = other\r\n";
+        let connect =
+            with_option_file("host=db dbname=d client_flags=0 option_file=/f", &|_| Ok(file.into())).unwrap();
+        assert_eq!(urls("mysql", &connect).unwrap(), ["mysql://u:p%20w@db:/d?ssl-mode=preferred"]);
+    }
 
     #[test]
     fn each_host_becomes_a_url() {

@@ -1,7 +1,7 @@
 //! Users in an SQL database, found with the operator's `password_query`, `user_query` and `iterate_query`.
 
 mod address;
-mod connect;
+pub(crate) mod connect;
 mod dict;
 mod mysql;
 mod postgres;
@@ -51,6 +51,7 @@ fn servers(
         let driver = driver.or_else(|| connect.starts_with('/').then(|| "sqlite".to_owned()));
         settings.urls = connect::urls(&driver.ok_or(SettingsError::Missing("driver"))?, &connect)?;
     }
+    settings.urls = settings.urls.iter().flat_map(|url| connect::for_each_host(url)).collect();
 
     let options = SessionOptions {
         system_cas: settings

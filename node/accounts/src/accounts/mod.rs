@@ -128,6 +128,7 @@ pub struct RegistryContext {
     pub memory_bytes_max: u64,
     pub virtuals: Vec<Arc<account::virtual_mailbox::VirtualDefinition>>,
     pub indexer: Option<text_index::TextIndexer>,
+    pub extractors: Option<Arc<crate::integrations::extractors::Extractors>>,
     pub events: Arc<crate::integrations::events::EventQueue>,
 }
 
@@ -363,7 +364,8 @@ impl Account {
     }
 
     pub fn reader(&self) -> Option<Reader> {
-        self.reader.lock().clone()
+        let attachments = self.attachment_cache().map(|cache| Arc::clone(cache) as _);
+        Some(self.reader.lock().clone()?.with_attachments(attachments))
     }
 
     /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that

@@ -44,6 +44,8 @@ pub struct AccountShares {
     indexed: Mutex<(Weak<AccessLists>, IndexVersions)>,
     /// The groups of the account's user, as of the last login.
     pub groups: Mutex<Vec<String>>,
+    /// Set when the account is first opened, until its subscriptions have been passed on.
+    pub is_new: std::sync::atomic::AtomicBool,
     /// The guests whose private indexes this node has looked for.
     pub adopted_guests: tokio::sync::Mutex<HashSet<String>>,
 }

@@ -2,5 +2,7 @@
 
 pub mod dicts;
 pub mod events;
+pub mod extractors;
 pub mod hooks;
+pub mod post_login;
 pub mod programs;

@@ -2,6 +2,7 @@
 //!
 //! Both apply to the calling thread and to those that it starts, so [`confine`] must run before any lasting thread.
 
+pub mod extractor;
 mod paths;
 pub mod uids;
 
@@ -92,6 +93,15 @@ pub fn confine(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> Stri
         ))?
         .restrict_self()?;
     Ok(())
+}
+
+/// The paths at which a node with this configuration may write.
+pub fn writable_paths(
+    config: &Config,
+    config_file: &Path,
+    read: &dyn Fn(&Path) -> String,
+) -> Result<Vec<std::path::PathBuf>> {
+    Ok(paths::AllowedPaths::of(config, config_file, read)?.writable)
 }
 
 /// Adds advice to an error that the sandbox may have caused.

@@ -44,6 +44,7 @@ impl AllowedPaths {
             &peers.certificate,
             &peers.key,
             &peers.revoked,
+            &config.auth.gssapi.keytab,
             &config.relay.ca,
             &config.jmap.push.ca,
             &config.search.ca,

@@ -47,6 +47,11 @@ fn filter(first_valid_uid: u32, own_uid: u32) -> Result<BpfProgram> {
     rules.insert(libc::SYS_setfsuid, vec![SeccompRule::new(vec![is_low, is_other])?]);
     rules.insert(libc::SYS_setfsgid, vec![SeccompRule::new(vec![argument(SeccompCmpOp::Eq, 0)?])?]);
     rules.insert(libc::SYS_clone, vec![SeccompRule::new(vec![makes_namespace])?]);
+    refusing(rules)
+}
+
+/// A filter under which the calls that match these rules fail with `ENOSYS`.
+pub(super) fn refusing(mut rules: BTreeMap<i64, Vec<SeccompRule>>) -> Result<BpfProgram> {
     if cfg!(target_arch = "x86_64") {
         let second_numbers: Vec<_> = rules.keys().map(|call| (call | X32_BIT, Vec::new())).collect();
         rules.extend(second_numbers);

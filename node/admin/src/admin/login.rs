@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use async_trait::async_trait;
+use auth::authenticator::standing::Prospect;
 use auth::{LoginContext, LoginOutcome, Password};
 use model::ownership::OwnerNode;
 use model::user::account_id;
@@ -77,6 +78,41 @@ impl SiteOperation for TestLogin {
             home: home.display().to_string(),
             extra: record.extra.clone(),
             owner,
+        })
+    }
+}
+
+/// Asks the passdbs about a user, without a password.
+#[derive(Serialize)]
+pub struct CheckLogin {
+    pub user: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct LoginProspect {
+    pub may_log_in: bool,
+    /// False if the password is empty or locked.
+    pub has_password: bool,
+    pub reason: Option<String>,
+}
+
+#[async_trait]
+impl SiteOperation for CheckLogin {
+    type Reply = LoginProspect;
+    const COMMAND: &str = "auth check";
+    const OPERANDS: &[&str] = &["user"];
+
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        let prospect =
+            context.running.services.auth.prospect(&self.user).await.map_err(AdminError::try_again)?;
+        Ok(LoginProspect {
+            may_log_in: prospect == Prospect::Possible,
+            has_password: prospect != Prospect::NoPassword,
+            reason: match prospect {
+                Prospect::Possible => None,
+                Prospect::NoPassword => Some("the password is empty or locked".to_owned()),
+                Prospect::Refused(why) => Some(why),
+            },
         })
     }
 }

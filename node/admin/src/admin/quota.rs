@@ -49,6 +49,7 @@ impl AccountOperation for RecalcQuota {
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
         one.account.rescan().await?;
+        one.account.report_usage_again();
         QuotaUsage::of(&one)
     }
 }

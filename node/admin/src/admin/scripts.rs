@@ -99,7 +99,7 @@ impl AccountOperation for PutScript {
         let script = script_name(&self.name)?;
         let one = context.open(&user.record).await?;
         let text = receive(context).await?;
-        check(&text)?;
+        check(context, &text)?;
 
         let edit = EditScript::Put { name: script.clone(), text: text.into() };
         one.account.change(Change::EditScript(edit)).await?;
@@ -131,7 +131,7 @@ impl AccountOperation for ActivateScript {
         let name = self.name.as_deref().map(script_name).transpose()?;
         let one = context.open(&user.record).await?;
         if let Some(name) = &name {
-            check(&text_of(&one, name)?)?;
+            check(context, &text_of(&one, name)?)?;
         }
 
         one.account.change(Change::EditScript(EditScript::Activate { name })).await?;
@@ -187,8 +187,8 @@ async fn receive(context: &AdminContext) -> Result<Vec<u8>, AdminError> {
     Ok(text)
 }
 
-fn check(text: &[u8]) -> Result<(), AdminError> {
-    sieve::check(text).map(drop).map_err(|errors| {
+fn check(context: &AdminContext, text: &[u8]) -> Result<(), AdminError> {
+    sieve::check_with(text, &context.running.config.sieve.user_extensions).map(drop).map_err(|errors| {
         let lines: Vec<String> =
             errors.iter().map(|error| format!("line {}: {}", error.line, error.text)).collect();
         AdminError::new(ErrorKind::Data, lines.join("\n"))

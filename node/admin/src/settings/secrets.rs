@@ -6,7 +6,8 @@ use super::keys::{is_below_any, visit_strings, without_indexes};
 
 const SECRETS: &str = "auth.passdb.password auth.userdb.password auth.passdb.dnpass auth.userdb.dnpass \
     api.tokens.token metrics.token events.webhook.secret mail.objects.secret_key backup.secret_key relay.password";
-const URLS: &str = "auth.passdb.url auth.userdb.url dict.url search.url events.webhook.url";
+const URLS: &str =
+    "auth.passdb.url auth.userdb.url dict.url search.url search.extract.url events.webhook.url";
 const DRIVER_SETTINGS: &str = "auth.passdb.settings auth.userdb.settings";
 /// The ends of the names of parameters and of drivers' settings that hold credentials.
 const SECRET_ENDINGS: [&str; 7] = ["pass", "password", "secret", "token", "key", "connect", "authorization"];

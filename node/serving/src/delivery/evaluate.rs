@@ -34,8 +34,10 @@ const COMPILED_BYTES_MAX: usize = 16 << 20;
 const REGEX_BYTES_MAX: usize = 256 << 20;
 
 /// Cache of compiled scripts, keyed by source text and by whether they are the operator's.
-#[derive(Default)]
-pub(super) struct ScriptCache(Mutex<ScriptCacheState>);
+pub(super) struct ScriptCache {
+    state: Mutex<ScriptCacheState>,
+    pub(super) user_extensions: Arc<[String]>,
+}
 
 /// A script's text, and whether it is the operator's.
 type ScriptKey = (Arc<[u8]>, bool);
@@ -48,15 +50,23 @@ struct ScriptCacheState {
 }
 
 impl ScriptCache {
+    pub(super) fn new(user_extensions: &[String]) -> Self {
+        Self { state: Mutex::default(), user_extensions: user_extensions.into() }
+    }
+
     /// Fails with the script's first error. Deliveries that need the same script at once share one compilation.
     pub(super) fn get(&self, text: &Arc<[u8]>, is_trusted: bool) -> Result<Script, String> {
         let key = (Arc::clone(text), is_trusted);
-        let entry = Arc::clone(self.0.lock().scripts.entry(key.clone()).or_default());
+        let entry = Arc::clone(self.state.lock().scripts.entry(key.clone()).or_default());
         let compile = || {
-            let script = if is_trusted { sieve::check_trusted(text) } else { sieve::check(text) };
+            let script = if is_trusted {
+                sieve::check_trusted(text)
+            } else {
+                sieve::check_with(text, &self.user_extensions)
+            };
             let regex_bytes = script.as_ref().map_or(0, Script::regex_bytes);
 
-            let mut known = self.0.lock();
+            let mut known = self.state.lock();
             if known.bytes + text.len() > COMPILED_BYTES_MAX
                 || known.regex_bytes + regex_bytes > REGEX_BYTES_MAX
             {

@@ -194,7 +194,12 @@ impl Filter {
             ignores_quota: false,
         };
         let user: Arc<str> = account.user.as_str().into();
-        let envelope = Envelope { sender: Arc::clone(&user), recipient: user, message_id: "".into() };
+        let envelope = Envelope {
+            sender: Arc::clone(&user),
+            recipient: user,
+            message_id: "".into(),
+            ignores_detail: false,
+        };
         let report = DeliveryReport::default();
         let mut arrival =
             DeliveryContext::new(account, append, &envelope, trigger.own_script.clone(), &report);

@@ -186,6 +186,11 @@ struct DeliveryPlan {
 }
 
 impl Filter {
+    /// The operator's extensions that users' scripts may use.
+    pub fn user_extensions(&self) -> Arc<[String]> {
+        Arc::clone(&self.compiled.user_extensions)
+    }
+
     pub fn new(
         config: &config::Config,
         host: &str,
@@ -207,7 +212,7 @@ impl Filter {
             dicts,
             programs,
             imap_events: Semaphore::new(IMAP_EVENTS_MAX),
-            compiled: Arc::default(),
+            compiled: Arc::new(ScriptCache::new(&config.sieve.user_extensions)),
             rules: Arc::new(DeliveryRules::read(config, fs)?).into(),
             relay: None,
             log_limiter: SieveLogLimiter::default(),
@@ -257,7 +262,9 @@ impl Filter {
         let may_create =
             self.lmtp.create_mailboxes && (self.lmtp.create_detail_mailboxes || !append.mailbox.is_inbox());
         let requested = if append.mailbox.is_inbox() {
-            envelope.and_then(|envelope| self.detail_mailbox(envelope, &account.user))
+            envelope
+                .filter(|envelope| !envelope.ignores_detail)
+                .and_then(|envelope| self.detail_mailbox(envelope, &account.user))
         } else {
             Some(append.mailbox)
         };

@@ -32,6 +32,8 @@ pub fn options(config: &config::Config) -> Result<RunOptions> {
         redirects_max: config.sieve.max_redirects as usize,
         creates_mailboxes: config.lmtp.create_mailboxes,
         vacation_checks_recipient: config.sieve.vacation_check_recipient,
+        original_recipient_header: config.lmtp.original_recipient_header.clone(),
+        environment: config.sieve.environment.clone(),
         spam: source("sieve.spamtest", &config.sieve.spamtest)?,
         virus: source("sieve.virustest", &config.sieve.virustest)?,
     })
@@ -139,7 +141,11 @@ impl Filter {
             ProgramKind::Filter => ("filter_dir", &self.config.filter_dir),
             ProgramKind::Execute => ("execute_dir", &self.config.execute_dir),
         };
-        let Some(directory) = directory else {
+        let named = self.config.program.iter().find(|program| program.name == call.name);
+        let named = named.and_then(|program| program.command.split_first());
+        let found = named.map(|(path, fixed)| (path.into(), fixed));
+        let Some((path, fixed)) = found.or_else(|| Some((directory.as_ref()?.join(&call.name), &[][..])))
+        else {
             self.warn_active_script(arrival, &format!("cannot run {}: [sieve] has no {key}", call.name));
             return Ok(None);
         };
@@ -161,8 +167,8 @@ impl Filter {
         let user = arrival.account.dict_user();
         let envelope = arrival.envelope;
         let program = crate::integrations::programs::Program::Sieve {
-            path: directory.join(&call.name),
-            arguments: call.arguments.clone(),
+            path,
+            arguments: [fixed, &call.arguments].concat(),
             sender: envelope.sender.to_string(),
             recipient: envelope.recipient.to_string(),
             host: self.host.to_string(),

@@ -8,7 +8,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use auth::LoginContext;
 use codec::imap::Tag;
 use futures::future::BoxFuture;
 use session::{
@@ -44,8 +43,7 @@ impl Frontend {
 
             match request {
                 EdgeRequest::Login(client, credentials) if client.protocol == submission::PROTOCOL => {
-                    let EdgeClient { remote, peer, forwarder, tls, .. } = client;
-                    let facts = LoginContext { service: submission::PROTOCOL, remote, peer, forwarder, tls };
+                    let facts = client.facts(submission::PROTOCOL);
                     Box::pin(self.serve_edge_submission(stream, facts, credentials)).await
                 }
                 EdgeRequest::Login(client, credentials) => {
@@ -71,7 +69,7 @@ impl Frontend {
         client: EdgeClient,
         mechanisms: Option<Vec<String>>,
     ) -> io::Result<()> {
-        let EdgeClient { remote, peer, forwarder, tls, .. } = client;
+        let EdgeClient { remote, tls, .. } = client;
         let listeners = &self.listeners;
         // The edge cannot tell which of its connections have logged in.
         if !listeners.auth.is_trusted(remote)
@@ -83,7 +81,7 @@ impl Frontend {
 
         let registration = listeners.sessions.register(listeners.run, "jmap", remote, tls);
         let span = tracing::info_span!("session", id = registration.id(), protocol = "jmap");
-        let facts = LoginContext { service: "jmap", remote, peer, forwarder, tls };
+        let facts = client.facts("jmap");
         send(&mut stream, &LoginReply::Opened).await?;
 
         let _counted = listeners.count_open();
@@ -98,24 +96,20 @@ impl Frontend {
         client: EdgeClient,
         credentials: Credentials,
     ) -> io::Result<()> {
-        let EdgeClient { protocol, remote, peer, forwarder, tls, hidden_capabilities } = client;
+        let EdgeClient { remote, tls, .. } = client;
         let listeners = &self.listeners;
         let service = ["imap", "pop3", "managesieve"]
             .into_iter()
-            .find(|name| *name == protocol)
+            .find(|name| *name == client.protocol)
             .ok_or(io::ErrorKind::InvalidData)?;
 
         let registration = listeners.sessions.register(listeners.run, service, remote, tls);
         let span = tracing::info_span!("session", id = registration.id(), protocol = service);
-        let mut backend = Backend::new(
-            Arc::clone(&self.services),
-            LoginContext { service, remote, peer, forwarder, tls },
-            registration.id(),
-        );
+        let mut backend = Backend::new(Arc::clone(&self.services), client.facts(service), registration.id());
 
         let connection = Connection {
             may_unauthenticate: false,
-            hidden_capabilities: listeners.hidden_capabilities.with(&hidden_capabilities),
+            hidden_capabilities: listeners.hidden_capabilities.with(&client.hidden_capabilities),
             may_forward: false,
             tls_available: false,
             ..connection(listeners, remote, tls)

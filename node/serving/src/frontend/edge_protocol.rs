@@ -69,6 +69,15 @@ pub struct EdgeClient {
     pub tls: bool,
     #[serde(default)]
     pub hidden_capabilities: Vec<String>,
+    #[serde(default)]
+    pub local: Option<IpAddr>,
+}
+
+impl EdgeClient {
+    pub(super) fn facts(&self, service: &'static str) -> auth::LoginContext {
+        let Self { remote, peer, forwarder, local, tls, .. } = *self;
+        auth::LoginContext { service, remote, peer, forwarder, local, tls, mta_decides_plaintext: false }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

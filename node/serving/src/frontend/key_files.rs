@@ -87,6 +87,7 @@ pub fn configured(config: &Config) -> BTreeSet<&PathBuf> {
     // `cluster.tls.revoked` is left out, because an old copy of it would admit a revoked node.
     [&tls.certificate, &tls.key, &cluster.ca, &cluster.ca_key, &cluster.certificate, &cluster.key]
         .into_iter()
+        .chain([&config.auth.gssapi.keytab])
         .chain(config.replication.site.iter().map(|site| &site.ca))
         .flatten()
         .chain(tls.sni.iter().flat_map(|sni| [&sni.certificate, &sni.key]))

@@ -222,7 +222,10 @@ pub async fn serve(
 
         match accepted {
             Ok((stream, remote)) => {
-                let client = LoginContext::direct(protocol.name, remote, protocol.implicit_tls);
+                let mut client = LoginContext::direct(protocol.name, remote, protocol.implicit_tls);
+                if let Stream::Tcp(socket) = &stream {
+                    client.local = socket.local_addr().ok().map(|address| address.ip().to_canonical());
+                }
                 if has_proxy_header {
                     tokio::spawn(admit_from_balancer(stream, client, protocol.clone(), Arc::clone(&front)));
                 } else {

@@ -250,6 +250,7 @@ impl ProxySession<'_> {
         let started = time::now();
         let Connection { remote, tls, may_compress, may_unauthenticate, .. } = self.resuming.connection;
         let open = RelayOpen {
+            login_fields: None,
             user: self.upstream.user.clone(),
             remote,
             tls,

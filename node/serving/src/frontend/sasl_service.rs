@@ -47,6 +47,7 @@ pub struct SaslService {
     pub metrics: Arc<Metrics>,
     /// The MTAs that may connect, besides those on this host.
     pub networks: Vec<Network>,
+    pub mta_decides_plaintext: bool,
 }
 
 /// Accepts connections until the node stops.
@@ -144,8 +145,7 @@ pub async fn next_line<R: AsyncBufReadExt + Unpin>(
 }
 
 fn greeting(sasl: &SaslService, number: u64) -> String {
-    // Offer all mechanisms. Only the MTA knows whether its client uses TLS, so it decides about plaintext
-    // passwords too.
+    // Offer all mechanisms. Only the MTA knows whether its client uses TLS.
     let mechanisms = sasl.auth.mechanisms(true, true).into_iter();
     let mechanisms: Vec<_> = mechanisms.map(|name| (name.to_owned(), !name.starts_with("SCRAM"))).collect();
     dovecot_auth::greeting(std::process::id(), number, &rand::random(), &mechanisms)
@@ -154,7 +154,10 @@ fn greeting(sasl: &SaslService, number: u64) -> String {
 async fn begin(sasl: Arc<SaslService>, auth: Auth) -> ExchangeStep {
     let Auth { id, mechanism, remote, secured, initial } = auth;
     let remote = remote.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    let facts = LoginContext::direct(SERVICE, remote, secured);
+    let facts = LoginContext {
+        mta_decides_plaintext: sasl.mta_decides_plaintext,
+        ..LoginContext::direct(SERVICE, remote, secured)
+    };
     let begun = sasl.auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
     (id, apply_delay(begun).await)
 }

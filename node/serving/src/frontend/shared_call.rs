@@ -107,6 +107,7 @@ impl Services {
     ) -> Result<SharedCall, SharedSessionError> {
         let root = host.root.as_ref().map(MailboxName::to_string).unwrap_or_default();
         let open = RelayOpen {
+            login_fields: None,
             user: host.user.to_string(),
             remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
             tls: false,

@@ -35,7 +35,7 @@ pub(super) const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A shared-mailbox session that accepts no input for this long is dropped.
 pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// User database fields that hold a user's comma-separated groups, as in Dovecot.
-const GROUPS: [&str; 2] = ["acl_groups", "userdb_acl_groups"];
+const GROUPS: [&str; 2] = ["userdb_acl_groups", "acl_groups"];
 
 /// One session's shared-mailbox sessions, keyed by the target account's user and by their role.
 #[derive(Default)]
@@ -181,7 +181,10 @@ impl Services {
     /// Looks up a user's groups, for ACL checks.
     pub async fn acl_identity(&self, user: String) -> Result<AclPrincipal, auth::Unavailable> {
         let own = self.auth.lookup(&user).await?;
-        Ok(AclPrincipal { user, groups: own.as_ref().map(groups_of).unwrap_or_default() })
+        Ok(AclPrincipal {
+            user,
+            groups: own.map(|own| groups_of(&self.with_login_fields(&own))).unwrap_or_default(),
+        })
     }
 
     /// Opens a shared-mailbox session at the target account's owner.

@@ -4,6 +4,7 @@
 
 pub mod backup;
 pub mod lifecycle;
+pub mod login_fields;
 pub mod private_index;
 
 use std::sync::atomic::Ordering;
@@ -56,6 +57,9 @@ pub struct Services {
     pub backups: backup::Backups,
     pub sessions: Arc<SessionTable>,
     pub sessions_per_user_max: usize,
+    /// Takes each account that was just adopted, with `acl.adopt_owners_subscriptions`.
+    pub adopted: OnceLock<tokio::sync::mpsc::Sender<Arc<Account>>>,
+    pub login_fields: login_fields::LoginFields,
     pub shares: Arc<crate::budgets::shares::Shares>,
     /// Separates user and detail in a recipient address. Empty disables subaddressing.
     pub recipient_delimiter: String,
@@ -200,9 +204,20 @@ impl Services {
                 account.ensure_open().await?;
             }
 
+            if let Some(queue) = self.adopted.get()
+                && account.shares.is_new.swap(false, Ordering::Relaxed)
+            {
+                // The receiver never waits, and ends only with the node.
+                let _ = queue.send(Arc::clone(&account)).await;
+            }
+
             account.begin_peer_wait();
             if !account.is_public() {
-                self.quotas.read().apply(&account, record.user.as_str(), &record.extra);
+                self.quotas.read().apply(
+                    &account,
+                    record.user.as_str(),
+                    &self.with_login_fields(record).extra,
+                );
             }
             Ok(account)
         })

@@ -4,7 +4,10 @@ use clap::{Args, Subcommand};
 
 use super::lock;
 use crate::admin::AdminError;
-use crate::admin::login::{AcceptedLogin, CacheFlushed, FlushAuthCache, FoundUsers, LookUpUsers, TestLogin};
+use crate::admin::login::{
+    AcceptedLogin, CacheFlushed, CheckLogin, FlushAuthCache, FoundUsers, LoginProspect, LookUpUsers,
+    TestLogin,
+};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 
@@ -12,6 +15,12 @@ use crate::cli::output::Context;
 pub(crate) enum AuthCommand {
     /// Test a user's password; without PASSWORD, prompt for it or read it from standard input
     Test(TestArgs),
+    /// Say what the passdbs know of a user's logins, without the password
+    #[command(hide = true)]
+    Check {
+        #[arg(value_name = "USER")]
+        user: String,
+    },
     /// Show a user's home and fields, or list the users that match a pattern
     Lookup(LookupArgs),
     /// Empty the cache of the user databases on all nodes of the site
@@ -43,6 +52,11 @@ pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Adm
         format!("{user} may log in; home {home}; {place}\n")
     };
     context.on_site(TestLogin { user: args.user.clone(), password: password.clone() }, text).await
+}
+
+pub(crate) async fn check(context: &Context, user: &str) -> Result<Exit, AdminError> {
+    let text = |prospect: &LoginProspect| format!("{}\n", prospect.reason.as_deref().unwrap_or("may log in"));
+    context.on_site(CheckLogin { user: user.to_owned() }, text).await
 }
 
 pub(crate) async fn lookup(context: &Context, args: &LookupArgs) -> Result<Exit, AdminError> {

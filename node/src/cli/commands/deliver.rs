@@ -3,24 +3,29 @@
 //! It takes the same path as LMTP: Sieve, quota, the delivery log, and forwarding to the account's owner.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use account::api::{Append, NewMessage};
 use clap::Args;
 use message::header;
 use model::{DeliveryKey, MailboxName};
-use nix::unistd::{User, geteuid};
+use nix::unistd::{AccessFlags, User, access, geteuid};
 use session::{Envelope, RecipientRefused};
 
 use crate::admin::{AdminError, ErrorKind};
+use crate::cli::client::CommandInput;
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::{Command, Globals, client};
 use crate::deliverer::Deliverer;
+use crate::settings::node_file::NodeFile;
 
 /// How much of the message is searched for header fields.
 const HEAD_BYTES: usize = 64 << 10;
 const FIELD_BYTES_MAX: usize = 255;
+/// The value that the import gives to `node.deliver_socket`.
+const USUAL_SOCKET: &str = "/run/roost.deliver/socket";
 
 /// Deliver a message from standard input through Sieve, as dovecot-lda does
 #[derive(Debug, Args)]
@@ -54,16 +59,45 @@ pub(crate) fn send(
     globals: &Globals,
     mut words: Vec<OsString>,
 ) -> Result<Exit, AdminError> {
+    let user = args.user.clone().or_else(caller).ok_or_else(no_destination)?;
     if args.user.is_none() {
-        words.extend(["-d".into(), caller().ok_or_else(no_destination)?.into()]);
+        words.extend(["-d".into(), user.as_str().into()]);
     }
 
-    let sent = client::run(&Command::Deliver(args), globals, words);
+    let sent = match socket_for_users(globals) {
+        Some(socket) => {
+            client::send(&socket, args.for_user(user), CommandInput::Stdin, &mut std::io::stdout())
+        }
+        None => client::run(&Command::Deliver(args), globals, words),
+    };
     sent.map(exit_for_mta).map_err(|error| {
         let is_refused = error.kind == ErrorKind::NotPermitted;
-        let advice = if is_refused { "; an MTA that delivers as each recipient must use LMTP" } else { "" };
-        AdminError::try_again(format!("{error}{advice}"))
+        let advice = "; an MTA that delivers as each recipient needs node.deliver_socket, or must use LMTP";
+        AdminError::try_again(format!("{error}{}", if is_refused { advice } else { "" }))
     })
+}
+
+/// `node.deliver_socket`, if the caller may not use the admin socket.
+fn socket_for_users(globals: &Globals) -> Option<PathBuf> {
+    if geteuid().is_root() || globals.socket.is_some() {
+        return None;
+    }
+    let Ok(file) = NodeFile::read(&globals.config_file()) else {
+        // A configuration with passwords is closed to users.
+        return Some(PathBuf::from(USUAL_SOCKET)).filter(|socket| socket.exists());
+    };
+
+    let node = file.own.node;
+    node.deliver_socket.filter(|_| access(&node.admin_socket, AccessFlags::W_OK).is_err())
+}
+
+impl DeliverArgs {
+    /// The only form that `node.deliver_socket` takes. A user cannot turn the quota off.
+    fn for_user(self, user: String) -> Vec<String> {
+        let options = [("-d", Some(user)), ("-f", self.sender), ("-a", self.recipient), ("-m", self.mailbox)];
+        let options = options.into_iter().filter_map(|(option, value)| Some([option.to_owned(), value?]));
+        std::iter::once("deliver".to_owned()).chain(options.flatten()).collect()
+    }
 }
 
 /// The user that an MTA runs this command for.
@@ -108,6 +142,7 @@ pub(crate) async fn run(context: &Context, args: &DeliverArgs) -> Result<Exit, A
         sender: address(&sender.filter(|sender| sender != "MAILER-DAEMON").unwrap_or_default()),
         recipient: address(args.recipient.as_ref().filter(|recipient| !recipient.is_empty()).unwrap_or(user)),
         message_id: field(b"Message-ID").unwrap_or_default().into(),
+        ignores_detail: !context.running.config.lmtp.detail_mailbox_for_deliver,
     };
 
     let typed = args.mailbox.as_deref().unwrap_or_default();

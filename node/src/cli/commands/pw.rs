@@ -44,16 +44,17 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, AdminError> {
         return Ok(Exit::Ok);
     }
 
-    let Some(scheme) = Scheme::from_name(args.scheme.trim_matches(['{', '}'])) else {
+    let name = args.scheme.trim_matches(['{', '}']);
+    if scheme::check_name(name).is_err() {
         let advice = format!("unknown scheme {}; expected one of {}", args.scheme, names().join(", "));
         return Err(AdminError::usage(advice));
-    };
+    }
     let password = match &args.password {
         Some(password) => password.clone(),
         None => ask_twice()?,
     };
 
-    let hash = scheme::hash(scheme, &password).map_err(|error| AdminError::usage(error.to_string()))?;
+    let hash = scheme::hash_as(name, &password).map_err(|error| AdminError::usage(error.to_string()))?;
     if json {
         print_line(format_args!("{:#}", json!({ "hash": hash })));
     } else {

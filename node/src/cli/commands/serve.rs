@@ -29,12 +29,17 @@ pub(crate) struct ServeArgs {
     /// Take only commands
     #[arg(long, hide = true)]
     without_clients: bool,
+    /// Serve a rehearsal, which has this directory
+    #[arg(long, hide = true)]
+    rehearsal: Option<std::path::PathBuf>,
 }
 
 pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let misconfigured = |errors: Vec<String>| AdminError::new(ErrorKind::Config, errors.join("\n"));
     let file = NodeFile::read(&globals.config_file()).map_err(misconfigured)?;
+    let scratch = args.rehearsal.clone().map(crate::server::rehearsal::Scratch);
     let log = match file.load() {
+        Ok(config) if let Some(scratch) = &scratch => scratch.isolate(config).log,
         Ok(config) => config.log,
         // The site's newest settings may complete the file.
         Err(_) if file.own.can_invite() => file.own.log.clone(),
@@ -43,7 +48,11 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, AdminErro
     logging::start(log.level, log.format);
 
     let watcher = args.until_stdin_ends.then_some(stop_with_parent as fn());
-    let audience = if args.without_clients { Audience::Operator } else { Audience::Everybody };
+    let audience = match scratch {
+        Some(scratch) => Audience::Rehearsal(scratch),
+        None if args.without_clients => Audience::Operator,
+        None => Audience::Everybody,
+    };
     let error = match crate::process::run(file, audience, watcher, &crate::cli::handler::AdminCommands) {
         Ok(Stop::Terminated | Stop::Interrupted) => return Ok(Exit::Ok),
         Ok(Stop::ForRestart) => return Ok(Exit::Error(ErrorKind::TryAgain)),

@@ -110,6 +110,13 @@ fn usage_is_written_after_an_outage_that_delays_no_mail() {
     eventually("the usage arrives", || {
         (redis.sql(&format!("GET {ADA}/quota/messages")) == "2").then_some(())
     });
+
+    redis.sql(&format!("DEL {ADA}/quota/messages"));
+    node.roost(&["doveadm", "quota", "recalc", "-u", ADA]).ok();
+    eventually("a lost value is written again", || {
+        (redis.sql(&format!("GET {ADA}/quota/messages")) == "2").then_some(())
+    });
+
     assert_eq!(login(&node, ADA, "secret"), "OK");
     let time: i64 = eventually("the login is recorded", || {
         node.read("run/logins").strip_prefix("shared/imap/ada\n")?.trim().parse().ok()

@@ -1,5 +1,6 @@
 //! What mail clients see: connections, capabilities, searches, and shared and virtual mailboxes.
 
+mod attachments;
 mod capabilities;
 mod connections;
 mod imap_clients;

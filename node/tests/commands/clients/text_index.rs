@@ -199,7 +199,8 @@ fn only_a_body_search_starts_indexing_and_the_index_goes_with_the_account() {
 #[test]
 fn the_scan_and_the_index_find_what_a_reader_sees_with_or_without_accents() {
     let mut node = start("ignore_accents = false");
-    let html = "Subject: Jérôme\r\nContent-Type: text/html\r\n\r\n<p>&Uuml;berweisung an S&oslash;ren, order\r\n<b>48151</b>";
+    let html = "Subject: Jérôme\r\nContent-Type: text/html\r\n\r\n<p>&Uuml;berweisung an S&oslash;ren, order\r\n<b>48151</b>\
+        <img alt=\"Winter sale\">";
     node.save(ADA, "INBOX", html);
     let found = |node: &Node| {
         let keys = [("BODY", "Überweisung"), ("BODY", "order 48151"), ("TEXT", "Jerome"), ("BODY", "Soren")];
@@ -217,6 +218,7 @@ fn the_scan_and_the_index_find_what_a_reader_sees_with_or_without_accents() {
     node.restart_with("ignore_accents = false", "ignore_accents = true");
     assert_eq!(found(&node), [true; 4]);
     assert_eq!(node.metric("roost_search_narrowed_total", ""), 4.0);
+    assert!(session(&node).request("SEARCH BODY \"winter sale\"").contains("SEARCH 1\r"));
 }
 
 #[test]

@@ -228,3 +228,19 @@ fn clients_learn_where_a_message_is_stored() {
         assert!(client.request(&format!("SEARCH {keys}")).contains(&format!("* SEARCH{found}\r")), "{keys}");
     }
 }
+
+#[test]
+fn a_virtual_source_is_served_or_named() {
+    let entry = |name: &str, sources: &str| {
+        format!("\n[[mail.virtual]]\nname = \"{name}\"\nmailboxes = [{sources}]\nsearch = \"SUBJECT 2\"")
+    };
+    let sections = [FLAGGED, &entry("Second", "\"Flagged\""), &entry("Mixed", "\"Flagged\", \"Sent\"")];
+    let node = Node::prepare().with_sections(&sections.concat()).started();
+
+    let mut client = session(&node);
+    append(&mut client, "INBOX", 1);
+    append(&mut client, "INBOX", 2);
+    node.save(ADA, "INBOX", "Subject: 2\r\n\r\n");
+    assert!(client.request("STATUS Second (MESSAGES)").contains("MESSAGES 1"));
+    assert!(node.log().contains("Mixed lacks the messages of Flagged"));
+}

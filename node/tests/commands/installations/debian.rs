@@ -145,6 +145,7 @@ fn switch(is_2_4: bool) -> Option<Machine> {
         "roost config import /etc/dovecot/dovecot.conf > /etc/roost/roost.toml
         roost config check
         roost rehearse /etc/dovecot/dovecot.conf ada grace --doveadm $OLD-doveadm
+        roost rehearse /etc/dovecot/dovecot.conf -A --doveadm $OLD-doveadm | grep '^0 of 2 users'
         $OLD doveadm stop",
     );
     eventually("Dovecot has stopped", || (machine.imap("ada", "", "NOOP").code == 7).then_some(()));
@@ -160,8 +161,10 @@ fn switch(is_2_4: bool) -> Option<Machine> {
         );
     }
     assert!(machine.run("roost verify -A").contains("grace"));
-    let as_recipient = "echo | setpriv --reuid ada --regid ada --clear-groups roost deliver";
-    assert!(machine.try_run(as_recipient).fails(75).contains("must use LMTP"));
+    let as_ada = "echo Subject: own | setpriv --reuid ada --regid ada --clear-groups roost deliver";
+    machine.run(as_ada);
+    assert!(machine.imap("ada", "INBOX", "UID SEARCH SUBJECT own").ok().contains("SEARCH 4"));
+    assert!(machine.try_run(&format!("{as_ada} -d grace")).fails(75).contains("only the uid of grace"));
     machine.try_run("roost auth test root secret").fails(77);
     Some(machine)
 }

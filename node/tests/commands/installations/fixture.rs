@@ -24,6 +24,11 @@ pub(super) struct Installation {
 }
 
 impl Installation {
+    /// Ada and Grace are in the passwd-file `accounts`. `more` has settings, and can go on with other files.
+    pub(super) fn plain(more: &str) -> Option<Self> {
+        Self::start(&format!("{}--- more.conf\n{more}", include_str!("plain.txt")), None)
+    }
+
     /// Checks that clients see the same before and after the switch, and that the same filters run.
     pub(super) fn switched(
         files: &str,
@@ -164,10 +169,21 @@ impl Installation {
         run(&[&words, users].concat(), b"")
     }
 
+    /// Dovecot delivers mail to Ada all the while.
+    pub(super) fn rehearse_while_mail_arrives(&self, users: &[&str]) -> CliOutput {
+        std::thread::scope(|scope| {
+            let rehearsal = scope.spawn(|| self.rehearse(users));
+            while !rehearsal.is_finished() {
+                self.deliver(ADA, "meanwhile");
+            }
+            rehearsal.join().unwrap()
+        })
+    }
+
     /// Also checks that the output of `doveconf -nP` gives the same settings as the files.
     pub(super) fn switch(&mut self, unsupported: &[&str]) {
-        self.dovecot = None;
-        let path = |name: &str| self.node.path(name).display().to_string();
+        let directory = self.node.path("");
+        let path = |name: &str| directory.join(name).display().to_string();
         self.node.write(
             "doveconf",
             &CliOutput::from(
@@ -193,6 +209,14 @@ impl Installation {
                 .collect::<std::collections::BTreeSet<_>>()
         });
         assert_eq!(&one ^ &other, [].into());
+        self.stop_dovecot();
+        run(&["config", "check", &path("roost.toml")], b"").ok();
+        self.node.start_again();
+    }
+
+    pub(super) fn stop_dovecot(&mut self) {
+        self.dovecot = None;
+        let path = |name: &str| self.node.path(name).display().to_string();
         eprintln!("{}", self.node.read("roost.toml"));
         // Dovecot's processes can keep its sockets open for a moment after the master has exited.
         for address in [self.imap, self.sieve] {
@@ -204,8 +228,6 @@ impl Installation {
             });
         }
         std::fs::rename(path("dovecot"), path("removed")).unwrap();
-        run(&["config", "check", &path("roost.toml")], b"").ok();
-        self.node.start_again();
     }
 
     pub(super) fn sqlite(&self, statements: &str) -> String {

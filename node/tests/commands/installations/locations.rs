@@ -30,9 +30,14 @@ fn an_inbox_with_a_directory_of_its_own_is_served_there() {
 
 #[test]
 fn an_inbox_among_plain_directories_is_adopted() {
-    let files = files("maildir:~/Mail:INBOX=~/Mail/Inbox:LAYOUT=fs", "");
-    let Some(site) = Installation::switched(&files, None, &[]) else { return };
-    assert!(!site.node.inbox_subjects(ADA).is_empty());
+    for location in
+        ["maildir:~/Mail:INBOX=~/Mail/Inbox:LAYOUT=fs", "maildir:~/Maildir:LAYOUT=fs:INBOX=~/Maildir/INBOX"]
+    {
+        let Some(mut site) = Installation::switched(&files(location, ""), None, &[]) else { return };
+        site.node.stop();
+        site.node.start_again();
+        assert_eq!(site.node.inbox_subjects(ADA), ["plain1", "plain2"]);
+    }
 }
 
 #[test]

@@ -3,11 +3,14 @@
 mod debian;
 mod doveadm;
 mod fixture;
+mod folder_keys;
 mod locations;
 mod moving_users;
 mod office;
+mod post_login;
 mod rehearsal;
 mod separate_directories;
+mod settings;
 
 use testkit::databases::DatabaseProcess;
 use testkit::socket::Endpoint;
@@ -81,9 +84,7 @@ fn ispconfig() {
 #[ignore = "soak: it starts a database and Dovecot"]
 fn modoboa() {
     let Some(database) = DatabaseProcess::postgres() else { return };
-    let Some(site) =
-        Installation::switched(include_str!("modoboa.txt"), Some(&database), &["post-login script"])
-    else {
+    let Some(site) = Installation::switched(include_str!("modoboa.txt"), Some(&database), &[]) else {
         return;
     };
     site.reports_usage(&database);

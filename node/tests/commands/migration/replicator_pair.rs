@@ -50,6 +50,26 @@ fn neither_site_touches_a_store_before_its_manual_adoption() {
     assert!(!is_served(&sites.a, "grace") && !is_served(&sites.b, "grace"));
 }
 
+#[test]
+fn a_script_that_is_deleted_before_the_other_site_adopts_it_stays_deleted() {
+    let sites = start();
+    for node in [&sites.a, &sites.b] {
+        for name in ["old", "kept"] {
+            node.write(&format!("mail/example.org/ada/sieve/{name}.sieve"), "keep;");
+        }
+    }
+    adopt(&sites.a);
+    sites.a.roost(&["sieve", "delete", ADA, "old"]).ok();
+    adopt(&sites.b);
+
+    for (from, to, subject) in [(&sites.a, &sites.b, "from-a"), (&sites.b, &sites.a, "from-b")] {
+        assert_eq!(deliver(from, ADA, subject), 250);
+        eventually("the message", || to.inbox_subjects(ADA).contains(&subject.to_owned()).then_some(()));
+        let scripts = to.roost(&["sieve", "list", ADA]).ok();
+        assert!(scripts.contains("kept") && !scripts.contains("old"), "{scripts}");
+    }
+}
+
 const LARGE_MESSAGES: u32 = 60;
 const LINES: usize = 800;
 

@@ -114,6 +114,7 @@ fn the_certificate_of_an_edge_opens_no_account() {
     let remote = [127, 0, 0, 1].into();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let open = RelayOpen {
+            login_fields: None,
             user: user(0),
             remote,
             tls: true,
@@ -139,6 +140,7 @@ fn the_certificate_of_an_edge_opens_no_account() {
             let mut stream = EdgeDialer::new(&tls, 1, address.clone()).unwrap().connect().await.unwrap();
             if tries_password {
                 let client = EdgeClient {
+                    local: None,
                     protocol: "pop3".into(),
                     remote,
                     peer: remote,

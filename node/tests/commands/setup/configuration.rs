@@ -56,6 +56,13 @@ fn pw_hashes_with_the_scheme_that_was_asked_for() {
     assert!(run(&["pw", "-p", "secret"], b"").ok().starts_with("{ARGON2ID}$argon2id$"));
     assert!(run(&["pw", "-s", "ssha512"], b"secret\n").ok().starts_with("{SSHA512}"));
     assert_eq!(run(&["pw", "-s", "PLAIN", "-p", "secret"], b"").ok(), "{PLAIN}secret\n");
+    for (scheme, hash) in [
+        ("SHA1", "5en6G6MezRroT3XKqkdPOmY/BfQ="),
+        ("SHA1.B64", "5en6G6MezRroT3XKqkdPOmY/BfQ="),
+        ("SHA1.HEX", "e5e9fa1ba31ecd1ae84f75caaa474f3a663f05f4"),
+    ] {
+        assert_eq!(run(&["pw", "-s", scheme, "-p", "secret"], b"").ok(), format!("{{{scheme}}}{hash}\n"));
+    }
     assert!(run(&["pw", "-s", "list"], b"").ok().contains("SCRAM-SHA-256"));
     let output = run(&["pw", "-s", "ROT13", "-p", "x"], b"").fails(64);
     assert!(output.contains("ARGON2ID"), "it names the known ones: {output}");

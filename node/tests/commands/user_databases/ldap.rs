@@ -3,7 +3,7 @@
 use super::*;
 use crate::fixtures::node::GRACE;
 
-fn person(uid: &str, more: &str) -> String {
+pub(super) fn person(uid: &str, more: &str) -> String {
     format!(
         "dn: uid={uid},o=mail\nobjectClass: inetOrgPerson\ncn: x\nsn: x\nmail: {uid}@example.org\n{more}\n"
     )

@@ -5,10 +5,12 @@ mod app_passwords;
 mod chains;
 mod connections;
 mod dovecot_rules;
+mod kerberos;
 mod ldap;
 mod masters;
 mod names;
 mod passwd_files;
+mod post_login;
 mod renamed_users;
 mod web;
 

@@ -139,7 +139,11 @@ impl Owner {
 
     /// Subscribes as another server has, so that a user's action at any site wins (R-ID2).
     pub(crate) fn adopt_subscription(&mut self, now: Now, name: &MailboxName) -> Result<(), Refused> {
-        if let Some(op) = self.subscription_change(name, true)? {
+        // Dovecot stores `PREFIX/USER/INBOX`, and lists `PREFIX/USER`.
+        let prefix = self.setup.limits.short_inbox_prefix.as_ref().filter(|_| name.leaf() == "INBOX");
+        let short = name.parent().filter(|root| prefix.is_some() && root.parent().as_ref() == prefix);
+
+        if let Some(op) = self.subscription_change(short.as_ref().unwrap_or(name), true)? {
             let modseq = self.stamp(now).into();
             self.issue_at(Stamp::ZERO, modseq, op);
         }

@@ -91,6 +91,7 @@ impl Owner {
         }
         let name = script.name.clone();
         let observed = Some(script.stamp);
+        self.note_replaced(stamp, &name, observed);
         self.issue(stamp, Op::ScriptDelete { name, observed });
     }
 
@@ -143,6 +144,14 @@ impl Owner {
     }
 
     fn put_script(&mut self, stamp: Stamp, name: &str, text: &[u8], observed: Option<Stamp>) {
+        self.note_replaced(stamp, name, observed);
         self.issue(stamp, Op::ScriptPut { name: name.to_owned(), text: text.to_owned(), observed });
+    }
+
+    fn note_replaced(&mut self, stamp: Stamp, name: &str, observed: Option<Stamp>) {
+        if observed == Some(Stamp::ZERO) {
+            let key = model::state::replaced_script_key(name);
+            self.issue(stamp, Op::Metadata { mailbox: None, key, value: Some(Vec::new()) });
+        }
     }
 }

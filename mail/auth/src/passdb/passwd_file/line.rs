@@ -141,6 +141,16 @@ fn entry(user: UserName, columns: &[Vec<u8>; COLUMNS], realm: Option<&str>) -> R
             entry.extra.entry(key.to_owned()).or_insert_with(|| text(column).trim().to_owned());
         }
     }
+
+    // Dovecot finds a name with capitals only if it keeps their case, and then has them in its paths too.
+    let written = text(name).trim().to_owned();
+    let is_renamed = ["user", "username", "domain"].iter().any(|key| entry.extra.contains_key(*key));
+    if !is_renamed
+        && written.bytes().any(|byte| byte.is_ascii_uppercase())
+        && entry.user.as_str().starts_with(&written.to_ascii_lowercase())
+    {
+        entry.extra.insert("user".to_owned(), written.replace('%', "%%"));
+    }
     fields::apply(&mut entry, home, realm)?;
     Ok(entry)
 }

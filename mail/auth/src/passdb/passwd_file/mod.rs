@@ -16,9 +16,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use model::user::UserName;
-use nfs_compat::{Fs, Metadata};
+use nfs_compat::Fs;
 use parking_lot::{Mutex, RwLock};
 
+use super::files::{self, FileStamp};
 use super::listing::SortedNames;
 use super::name::folded;
 use super::{
@@ -51,7 +52,7 @@ pub struct PasswdFile {
 }
 
 struct PasswdTable {
-    seen: Metadata,
+    seen: FileStamp,
     /// [`AccountStorage::rename_version`] at the time of reading.
     renames: u64,
     users: HashMap<UserName, PassdbEntry>,
@@ -146,7 +147,8 @@ impl PasswdFile {
 
     /// Returns the user table, after reloading it if the file or the account renames have changed.
     fn refresh(&self) -> Result<Arc<PasswdTable>, Unavailable> {
-        let inspect = || self.fs.metadata(&self.options.path).map_err(|error| Unavailable(error.to_string()));
+        let inspect =
+            || files::stamp(&*self.fs, &self.options.path).map_err(|error| Unavailable(error.to_string()));
         if let Some(current) = self.cached_if_current(&inspect()?) {
             return Ok(current);
         }
@@ -168,12 +170,11 @@ impl PasswdFile {
         self.loaded.read().clone()
     }
 
-    fn cached_if_current(&self, seen: &Metadata) -> Option<Arc<PasswdTable>> {
-        self.cached()
-            .filter(|known| is_unchanged(&known.seen, seen) && known.renames == self.storage.rename_version())
+    fn cached_if_current(&self, seen: &FileStamp) -> Option<Arc<PasswdTable>> {
+        self.cached().filter(|known| known.seen == *seen && known.renames == self.storage.rename_version())
     }
 
-    fn load(&self, seen: Metadata) -> Result<PasswdTable, Unavailable> {
+    fn load(&self, seen: FileStamp) -> Result<PasswdTable, Unavailable> {
         let path = &self.options.path;
         let renames = self.storage.rename_version();
         let ParsedPasswd { mut entries, broken, mut holders, warnings: remarks, .. } =
@@ -293,10 +294,10 @@ impl Passdb for PasswdFile {
 fn read(options: &PasswdFileOptions, realm: Option<&str>, fs: &dyn Fs) -> Result<ParsedPasswd, Unavailable> {
     let path = &options.path;
     let failed = |error: nfs_compat::Error| Unavailable(error.to_string());
-    if fs.metadata(path).map_err(failed)?.length > FILE_BYTES_MAX {
+    if files::stamp(fs, path).map_err(failed)?.length > FILE_BYTES_MAX {
         return Err(Unavailable(format!("{} is longer than {FILE_BYTES_MAX} bytes", path.display())));
     }
-    let bytes = fs.read(path, FILE_BYTES_MAX).map_err(failed)?;
+    let bytes = files::read(fs, path, FILE_BYTES_MAX).map_err(failed)?;
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
         return Err(Unavailable(format!("{} is in UTF-16: save it as UTF-8", path.display())));
     }
@@ -305,10 +306,6 @@ fn read(options: &PasswdFileOptions, realm: Option<&str>, fs: &dyn Fs) -> Result
 
 /// Whether the metadata shows the file to be unchanged. The stored metadata is taken before the file is read,
 /// so the next lookup detects a write during the read.
-fn is_unchanged(left: &Metadata, right: &Metadata) -> bool {
-    (left.modified, left.length, left.inode) == (right.modified, right.length, right.inode)
-}
-
 fn warnings(path: &Path, remarks: &[LineWarning]) -> Vec<String> {
     let mut warnings: Vec<String> = remarks.iter().take(WARNINGS_MAX).map(|remark| remark.at(path)).collect();
     if remarks.len() > WARNINGS_MAX {

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_postgres::config::{ChannelBinding, SslMode};
+use tokio_postgres::config::{ChannelBinding, SslMode, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -24,8 +24,11 @@ use super::tls::{TlsMode, TlsSettings};
 use crate::SettingsError;
 use crate::pool::{LOOKUP_TIMEOUT, unavailable};
 
-const PARAMETERS: [&str; 8] =
-    ["host", "hostaddr", "port", "dbname", "user", "password", "application_name", "options"];
+const PARAMETERS: &str = "host hostaddr port dbname user password application_name options target_session_attrs \
+    gssencmode channel_binding";
+/// The pool has its own time limits, and tries its servers in order.
+const IGNORED: &str = "keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout connect_timeout \
+    client_encoding fallback_application_name load_balance_hosts sslcompression";
 
 pub(super) struct PostgresServer {
     address: Address,
@@ -33,6 +36,7 @@ pub(super) struct PostgresServer {
     host: String,
     ip: Option<IpAddr>,
     port: u16,
+    target: TargetSessionAttrs,
     tls: TlsSettings,
     time_zone: Option<String>,
 }
@@ -46,7 +50,20 @@ pub(super) struct PostgresConnection {
 
 impl PostgresServer {
     pub(super) fn parse(url: &str, options: &SessionOptions) -> Result<Self, SettingsError> {
-        let mut address = Address::parse(url, &PARAMETERS)?;
+        let known: Vec<&str> = PARAMETERS.split(' ').chain(IGNORED.split(' ')).collect();
+        let mut address = Address::parse(url, &known)?;
+        if let Some(key) =
+            ["gssencmode", "channel_binding"].into_iter().find(|key| address.get(key) == Some("require"))
+        {
+            return Err(SettingsError::invalid(key, "Roost cannot require this; use sslmode=verify-full"));
+        }
+
+        let target = match address.get("target_session_attrs") {
+            None | Some("any" | "prefer-standby") => TargetSessionAttrs::Any,
+            Some("read-write" | "primary") => TargetSessionAttrs::ReadWrite,
+            Some("read-only" | "standby") => TargetSessionAttrs::ReadOnly,
+            Some(_) => return Err(SettingsError::invalid("target_session_attrs", "libpq has no such value")),
+        };
         defaults::add_environment(&mut address);
 
         let port = address.port(5432)?;
@@ -57,6 +74,7 @@ impl PostgresServer {
             host: host.unwrap_or_else(|| defaults::local_host(port)).to_owned(),
             ip: ip.map(str::parse).transpose().map_err(|error| SettingsError::invalid("hostaddr", error))?,
             port,
+            target,
             tls: TlsSettings::new(&address, options.system_cas)?,
             time_zone: options.time_zone.clone(),
             address,
@@ -118,7 +136,12 @@ impl PostgresServer {
         let saved = || defaults::saved_password([host, &self.port.to_string(), database, &user]);
 
         let mut config = Config::new();
-        config.host(&self.host).port(self.port).user(&user).dbname(database);
+        config
+            .host(&self.host)
+            .port(self.port)
+            .user(&user)
+            .dbname(database)
+            .target_session_attrs(self.target);
         config.password(value("password").or_else(saved).unwrap_or_default());
         // Binding fails behind a proxy that ends TLS.
         config.channel_binding(ChannelBinding::Disable);

@@ -1,5 +1,5 @@
-//! Per-account cache files in `state_dir/cache`: parsed message fields, and the paged index of a large
-//! account.
+//! Per-account cache files in `state_dir/cache`: parsed message fields, the paged index of a large account, and a
+//! directory with the text of attachments.
 //!
 //! Invariants:
 //! - Caches can be rebuilt, so they must not take space that the node's own state needs. Idle ones are
@@ -23,6 +23,7 @@ use crate::time;
 /// Maximum sessions that may block on the mail volume to load index pages. This is half of the runtime's
 /// spare threads: if none were left, the lease could not be renewed.
 const WAITING_MAX: usize = 256;
+const TEXTS: &str = "texts";
 const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 const UNUSED_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// A file used this recently is never evicted, because its account is probably still open.
@@ -79,15 +80,17 @@ pub fn of_account(
 
 /// Keeps the account's files from being pruned. A failure only causes early eviction.
 pub fn mark_used(fs: &dyn Fs, directory: &Path, account: AccountId) {
-    for path in [fields(directory, account), pages(directory, account)] {
+    for path in [fields(directory, account), pages(directory, account), attachment_texts(directory, account)]
+    {
         let _ = fs.set_modified(&path, now());
     }
 }
 
 /// Removes a deleted account's cache files. A leftover file is never used again and expires after [`UNUSED_MAX`].
 pub fn remove(fs: &dyn Fs, directory: &Path, account: AccountId) {
-    for path in [fields(directory, account), pages(directory, account)] {
-        drop(fs.unlink(&path));
+    for path in [fields(directory, account), pages(directory, account), attachment_texts(directory, account)]
+    {
+        drop(remove_entry(fs, &path));
     }
 }
 
@@ -121,21 +124,48 @@ fn pages(directory: &Path, account: AccountId) -> PathBuf {
     directory.join(format!("{account}.pages"))
 }
 
+pub fn attachment_texts(directory: &Path, account: AccountId) -> PathBuf {
+    directory.join(format!("{account}.{TEXTS}"))
+}
+
+fn is_directory_of_texts(path: &Path) -> bool {
+    path.extension().is_some_and(|ending| ending == TEXTS)
+}
+
+fn remove_entry(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<()> {
+    if is_directory_of_texts(path) { nfs_compat::probe::remove_all(fs, path) } else { fs.unlink(path) }
+}
+
+fn size_of_files(fs: &dyn Fs, directory: &Path) -> u64 {
+    let entries = fs.read_dir(directory).unwrap_or_default();
+    entries
+        .iter()
+        .filter_map(|entry| fs.metadata(&directory.join(&entry.name)).ok())
+        .map(|file| file.length)
+        .sum()
+}
+
 fn now() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_micros(time::unix_us())
 }
 
 fn prune(fs: &dyn Fs, directory: &Path, now: SystemTime) -> nfs_compat::Result<u64> {
     let mut known = Vec::new();
-    for entry in fs.read_dir(directory)?.into_iter().filter(|entry| entry.kind == EntryKind::File) {
+    for entry in fs.read_dir(directory)? {
         let path = directory.join(&entry.name);
+        let has_texts = is_directory_of_texts(&path);
+        if entry.kind != EntryKind::File && !has_texts {
+            continue;
+        }
+
         if let Ok(metadata) = fs.metadata(&path) {
-            known.push(CacheFileUsage { path, bytes: metadata.length, used: metadata.modified });
+            let bytes = if has_texts { size_of_files(fs, &path) } else { metadata.length };
+            known.push(CacheFileUsage { path, bytes, used: metadata.modified });
         }
     }
     let mut octets = 0;
     for surplus in surplus(known, fs.space(directory)?, now) {
-        fs.unlink(&surplus.path)?;
+        remove_entry(fs, &surplus.path)?;
         octets += surplus.bytes;
     }
     Ok(octets)

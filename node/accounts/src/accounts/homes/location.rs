@@ -32,6 +32,7 @@ impl Account {
         if is_new && entry.record.is_handed_back() && !self.may_adopt.load(Ordering::Acquire) {
             return Err(AccountError::NotAdopted);
         }
+        self.shares.is_new.fetch_or(is_new && entry.applied == 0, Ordering::Relaxed);
         let foreign = if is_new { self.store_to_adopt()? } else { None };
         if state != HomeState::Used {
             self.rollback_check.known.exceed_uid_validity(entry.record.uid_validity);

@@ -41,6 +41,13 @@ fn unavailable(error: impl std::fmt::Display) -> Unavailable {
     Unavailable(error.to_string())
 }
 
+/// Whether only root can create the account's files in a home, as in one that is also an SFTP jail.
+fn is_roots_alone(home: &Path) -> bool {
+    let is_closed =
+        nix::sys::stat::stat(home).is_ok_and(|found| found.st_uid == 0 && found.st_mode & 0o022 == 0);
+    is_closed && !nix::unistd::geteuid().is_root() && !home.join(".roost").exists()
+}
+
 impl Resolver<'_> {
     /// Returns the entry of the user whose account `user` reaches, with the home that the account is in.
     pub(super) fn resolve(&self, user: PassdbEntry) -> Result<PassdbEntry> {
@@ -73,7 +80,7 @@ impl Resolver<'_> {
 
         let _running = load.enter();
         if let Some(inner) = inner
-            && self.occupant(&inner.root).is_some()
+            && (self.occupant(&inner.root).is_some() || (recorded.is_none() && is_roots_alone(&place.home)))
         {
             return self.resolve(self.at_home_in(inner, user));
         }

@@ -75,7 +75,12 @@ impl Account {
         mut requests: Vec<Request>,
     ) -> Answers {
         if !self.has_listeners(owner) {
-            return owner.commit(now(), requests);
+            let before = self.attachment_cache().map(|cache| (cache, owner.snapshot()));
+            let answers = owner.commit(now(), requests);
+            if let Some((cache, before)) = before {
+                cache.remove_expunged(&before, &owner.snapshot());
+            }
+            return answers;
         }
 
         // Adopted mail is not news.
@@ -111,6 +116,10 @@ impl Account {
 
     pub(in crate::accounts) fn announce(&self, owner: &Owner, before: &Arc<Snapshot>, cause: Cause) {
         let after = owner.snapshot();
+        if let Some(cache) = self.attachment_cache().filter(|_| !Arc::ptr_eq(before, &after)) {
+            cache.remove_expunged(before, &after);
+        }
+
         let events = &self.shared.events;
         let mut awaited = self.announcements.awaited.lock();
         if !self.has_listeners(owner)

@@ -1,6 +1,7 @@
 //! Follows an account's commits for webhooks, text indexes, virtual mailboxes, metrics and the verdict.
 
 pub(super) mod announce;
+pub(super) mod attachment_texts;
 pub(super) mod attention;
 mod heal_metrics;
 pub mod pushes;

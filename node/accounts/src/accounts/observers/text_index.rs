@@ -22,6 +22,9 @@ const BACKLOG_MIN: usize = 32;
 /// How long the search cluster is left alone after a failure, and an account after its indexing has failed.
 const PAUSE: Duration = Duration::from_secs(30);
 
+/// Extractors can make a batch slow.
+const TURN_MAX: Duration = Duration::from_secs(10);
+
 pub struct TextIndexer {
     engine: Box<dyn Engine>,
     turn: tokio::sync::Mutex<()>,
@@ -53,6 +56,8 @@ impl TextIndexer {
 #[derive(Default)]
 pub(in crate::accounts) struct AccountText {
     pub(in crate::accounts) index: Mutex<Option<Arc<AccountIndex>>>,
+    pub(super) attachments: std::sync::OnceLock<Arc<super::attachment_texts::AttachmentCache>>,
+    has_swept_attachments: AtomicBool,
     is_indexing: AtomicBool,
     /// A batch that has lost its turn may still be running.
     writer: Mutex<()>,
@@ -61,6 +66,13 @@ pub(in crate::accounts) struct AccountText {
 impl Account {
     /// Returns a query with the same matches that reads fewer messages. Blocking.
     pub fn narrow(self: &Arc<Self>, view: &Arc<MailboxView>, query: &Query) -> Option<Query> {
+        if let Some((cache, snapshot)) = self.attachment_cache().zip(self.snapshot())
+            && query.has_key(Query::is_text_key)
+            && !self.text.has_swept_attachments.swap(true, Ordering::Relaxed)
+        {
+            cache.remove_unused(&snapshot);
+        }
+
         let indexer = self.shared.indexer.as_ref().filter(|indexer| {
             query.has_key(Query::is_text_key)
                 && indexer.paused_until.lock().is_none_or(|until| until <= time::now())
@@ -96,7 +108,9 @@ impl Account {
     /// Completes the account's index, and returns the finished backlog.
     pub async fn index_text(self: &Arc<Self>) -> Result<Backlog, IndexError> {
         match self.complete_index().await {
-            Err(IndexError::Damaged(_) | IndexError::Incomplete) => self.complete_index().await,
+            Err(IndexError::Damaged(_) | IndexError::Incomplete | IndexError::Outdated) => {
+                self.complete_index().await
+            }
             done => done,
         }
     }
@@ -126,7 +140,9 @@ impl Account {
         }
 
         let before = backlog.indexed;
-        self.with_index(|index| index.index_batch(&reader, &mut backlog, may_continue))?;
+        let until = time::now() + TURN_MAX;
+        let is_turn = || may_continue() && time::now() < until;
+        self.with_index(|index| index.index_batch(&reader, &mut backlog, is_turn))?;
         self.shared.metrics.indexed_messages.inc_by((backlog.indexed - before) as u64);
         Ok(backlog)
     }
@@ -139,7 +155,8 @@ impl Account {
         let indexer = self.shared.indexer.as_ref().ok_or(IndexError::Interrupted)?;
         let known = self.text.index.lock().clone();
         let open = || {
-            let index = Arc::new(AccountIndex::new(indexer.engine.open(self.id)?)?);
+            let extractors = self.shared.extractors.as_ref().map(|extractors| extractors.fingerprint);
+            let index = Arc::new(AccountIndex::new(indexer.engine.open(self.id)?, extractors)?);
             Ok(Arc::clone(self.text.index.lock().get_or_insert(index)))
         };
         let outcome = known.map_or_else(open, Ok).and_then(|index| work(&index));
@@ -151,7 +168,7 @@ impl Account {
         self.shared.metrics.index_errors.inc();
         *self.text.index.lock() = None;
         match error {
-            IndexError::Damaged(_) => self.remove_text_index(),
+            IndexError::Damaged(_) | IndexError::Outdated => self.remove_text_index(),
             IndexError::Cluster(_) => *indexer.paused_until.lock() = Some(time::now() + PAUSE),
             IndexError::Incomplete | IndexError::Full | IndexError::File(_) | IndexError::Interrupted => {}
         }

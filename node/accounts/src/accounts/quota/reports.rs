@@ -55,6 +55,12 @@ impl Account {
         DictUser { name: self.user.clone(), home: self.location.home.clone(), identity }
     }
 
+    /// Reports the usage even if it has not changed, because the receiver may have lost it.
+    pub fn report_usage_again(&self) {
+        *self.quota.reported.lock() = None;
+        self.report_usage();
+    }
+
     /// Reports the published usage if it or the limits have changed.
     pub(in crate::accounts) fn report_usage(&self) {
         let Some(reports) = &self.shared.usage_reports else { return };

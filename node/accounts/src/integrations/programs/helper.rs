@@ -20,7 +20,8 @@ use config::Config;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-use super::{Program, ProgramRun};
+use super::is_plain_variable;
+use super::{FinishedProgram, Program, ProgramEnd, ProgramRun};
 
 /// If this is the program's first argument, it must call [`main`].
 pub const ARGUMENT: &str = "program-helper";
@@ -31,6 +32,10 @@ static HELPER: OnceLock<(UnixListener, Child)> = OnceLock::new();
 #[derive(Serialize, Deserialize)]
 struct AllowedPrograms {
     commands: Vec<Vec<String>>,
+    logins: Vec<Vec<String>>,
+    extractors: Vec<Vec<String>>,
+    /// The start of the command of each `[[sieve.program]]`.
+    named: Vec<Vec<String>>,
     directories: Vec<PathBuf>,
 }
 
@@ -38,15 +43,22 @@ impl AllowedPrograms {
     fn contains(&self, program: &Program) -> bool {
         match program {
             Program::Configured(words) => self.commands.contains(words),
-            Program::Sieve { path, .. } => {
-                self.directories.iter().any(|directory| path.parent() == Some(directory))
+            Program::PostLogin { words, environment } => {
+                self.logins.contains(words) && environment.keys().all(|name| is_plain_variable(name))
+            }
+            Program::Extractor(words) => self.extractors.contains(words),
+            Program::Sieve { path, arguments, .. } => {
+                let is_named =
+                    |(first, fixed): (&String, &[String])| path == first && arguments.starts_with(fixed);
+                self.named.iter().filter_map(|words| words.split_first()).any(is_named)
+                    || self.directories.iter().any(|directory| path.parent() == Some(directory))
             }
         }
     }
 }
 
 /// Starts the helper if any program is configured. Call it after dropping root and before the sandbox.
-pub fn start(Config { sieve, quota, .. }: &Config) -> Result<()> {
+pub fn start(Config { sieve, quota, auth, search, .. }: &Config) -> Result<()> {
     let commands = quota
         .warning
         .iter()
@@ -54,13 +66,25 @@ pub fn start(Config { sieve, quota, .. }: &Config) -> Result<()> {
         .chain(sieve.imap.iter().map(|entry| &entry.command));
     let allowed = AllowedPrograms {
         commands: commands.filter(|words| !words.is_empty()).cloned().collect(),
+        named: sieve.program.iter().map(|program| program.command.clone()).collect(),
+        logins: auth.post_login.iter().map(|entry| entry.command.clone()).collect(),
+        extractors: search
+            .extract
+            .iter()
+            .map(|entry| entry.command.clone())
+            .filter(|words| !words.is_empty())
+            .collect(),
         directories: [&sieve.pipe_dir, &sieve.filter_dir, &sieve.execute_dir]
             .into_iter()
             .flatten()
             .cloned()
             .collect(),
     };
-    if allowed.commands.is_empty() && allowed.directories.is_empty() {
+    if [&allowed.commands, &allowed.named, &allowed.logins, &allowed.extractors]
+        .into_iter()
+        .all(Vec::is_empty)
+        && allowed.directories.is_empty()
+    {
         return Ok(());
     }
 
@@ -85,7 +109,7 @@ fn json_line(value: &impl Serialize) -> Result<Vec<u8>> {
 }
 
 /// Runs a program through the helper, or directly if there is none.
-pub(super) async fn run(run: &ProgramRun, input: &[u8]) -> Result<Vec<u8>> {
+pub(super) async fn run(run: &ProgramRun, input: &[u8]) -> Result<FinishedProgram> {
     let Some((listener, _)) = HELPER.get() else { return run.execute(input).await };
     let exchange = async {
         let address = listener.local_addr()?;
@@ -94,13 +118,13 @@ pub(super) async fn run(run: &ProgramRun, input: &[u8]) -> Result<Vec<u8>> {
         let mut stream = BufReader::new(tokio::net::UnixStream::from_std(stream)?);
 
         send(&mut stream, run, input).await?;
-        match receive::<Option<String>>(&mut stream).await? {
-            (None, output) => Ok(output),
-            (Some(error), _) => bail!(error),
+        match receive::<Result<ProgramEnd, String>>(&mut stream).await? {
+            (Ok(end), output) => Ok(FinishedProgram { end, output }),
+            (Err(error), _) => bail!(error),
         }
     };
 
-    tokio::time::timeout(run.timeout * 2, exchange)
+    tokio::time::timeout(run.timeout * 2 + std::time::Duration::from_secs(1), exchange)
         .await
         .context("the program helper does not answer: restart the node")?
 }
@@ -149,7 +173,8 @@ async fn serve(mut stream: Channel, allowed: Arc<AllowedPrograms>) -> Result<()>
     );
     let (run, input) = receive::<ProgramRun>(&mut stream).await?;
     ensure!(allowed.contains(&run.program), "the program is not configured");
-    let result = run.execute(&input).await;
-    let error = result.as_ref().err().map(|error| format!("{error:#}"));
-    send(&mut stream, &error, &result.unwrap_or_default()).await
+    match run.execute(&input).await {
+        Ok(FinishedProgram { end, output }) => send(&mut stream, &Ok::<_, ()>(end), &output).await,
+        Err(error) => send(&mut stream, &Err::<(), _>(format!("{error:#}")), &[]).await,
+    }
 }

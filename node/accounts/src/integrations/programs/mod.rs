@@ -1,4 +1,4 @@
-//! Runs the operator's programs, for Sieve and for quota warnings.
+//! Runs the operator's programs, for Sieve, quota warnings, logins and the text of attachments.
 //!
 //! Invariants:
 //! - No shell is involved, so an argument is never interpreted.
@@ -8,21 +8,29 @@
 
 pub mod helper;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use auth::variables::Template;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::Command;
+use tokio::process::{ChildStdout, Command};
 use tokio::sync::Semaphore;
 use userdb::dict::DictUser;
 
+/// If this is the program's first argument, it must run the others in the sandbox for extractors.
+pub const EXTRACTOR_ARGUMENT: &str = "extractor-helper";
+
 const RUNNING_MAX: usize = 32;
+/// A post-login script executes these arguments. None has a space, because not every script quotes them.
+const PRINT_ENVIRONMENT: [&str; 3] = ["/usr/bin/env", "-0", "ROOST_LOGIN_ACCEPTED=1"];
+/// How the output of a post-login script ends if it has executed its arguments.
+pub const LOGIN_ACCEPTED: &[u8] = b"\0ROOST_LOGIN_ACCEPTED=1\0";
 const INHERITED: [&str; 3] = ["PATH", "TZ", "LANG"];
 
 pub struct Programs {
@@ -44,6 +52,27 @@ pub enum Program {
         recipient: String,
         host: String,
     },
+    PostLogin {
+        words: Vec<String>,
+        environment: BTreeMap<String, String>,
+    },
+    /// Runs in the sandbox for extractors.
+    Extractor(Vec<String>),
+}
+
+/// How a program has ended.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProgramEnd {
+    Succeeded,
+    /// With its exit code, or none after a signal.
+    Failed(Option<i32>),
+    TooMuchOutput,
+    TimedOut,
+}
+
+pub struct FinishedProgram {
+    pub end: ProgramEnd,
+    pub output: Vec<u8>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,6 +99,28 @@ impl Programs {
 
     /// Returns the program's output. Logs a failure and returns `None`.
     pub async fn run(&self, program: Program, user: &DictUser, input: &[u8]) -> Option<Vec<u8>> {
+        let path = program.path().to_owned();
+        let why = match self.run_to_end(program, user, input).await {
+            Ok(FinishedProgram { end: ProgramEnd::Succeeded, output }) => return Some(output),
+            Ok(FinishedProgram { end, .. }) => match end {
+                ProgramEnd::Failed(Some(code)) => format!("exit status: {code}"),
+                ProgramEnd::Failed(None) | ProgramEnd::Succeeded => "a signal ended it".to_owned(),
+                ProgramEnd::TooMuchOutput => "its output exceeds limits.message_size".to_owned(),
+                ProgramEnd::TimedOut => format!("it was killed after {:?}", self.timeout),
+            },
+            Err(error) => format!("{error:#}"),
+        };
+        tracing::warn!(user = user.name, program = ?path, "a program failed: {why}");
+        None
+    }
+
+    /// Fails only if the program cannot be run.
+    pub async fn run_to_end(
+        &self,
+        program: Program,
+        user: &DictUser,
+        input: &[u8],
+    ) -> Result<FinishedProgram> {
         let _permit = self.running.acquire().await;
         let run = ProgramRun {
             program,
@@ -79,32 +130,64 @@ impl Programs {
             timeout: self.timeout,
             output_bytes_max: self.output_bytes_max,
         };
-        let result = helper::run(&run, input).await;
-        result.inspect_err(|error| tracing::warn!(user = user.name, program = ?run.path(), "a program failed: {error:#}")).ok()
+        helper::run(&run, input).await
+    }
+}
+
+/// False for a variable through which a user's field could make a script run other code.
+pub fn is_plain_variable(name: &str) -> bool {
+    const LOADING: [&str; 14] = [
+        "LD_",
+        "BASH",
+        "ENV",
+        "PATH",
+        "SHELLOPTS",
+        "PS4",
+        "IFS",
+        "PERL",
+        "PYTHON",
+        "RUBY",
+        "NODE_",
+        "PHP",
+        "GCONV_",
+        "ROOST_",
+    ];
+    !name.is_empty() && !name.contains(['=', '\0']) && !LOADING.iter().any(|start| name.starts_with(start))
+}
+
+impl Program {
+    fn path(&self) -> &Path {
+        match self {
+            Self::Configured(words) | Self::PostLogin { words, .. } | Self::Extractor(words) => {
+                words.first().map_or("", String::as_str).as_ref()
+            }
+            Self::Sieve { path, .. } => path,
+        }
     }
 }
 
 impl ProgramRun {
-    fn path(&self) -> &Path {
-        match &self.program {
-            Program::Configured(words) => words.first().map_or("", String::as_str).as_ref(),
-            Program::Sieve { path, .. } => path,
-        }
-    }
-
     fn command(&self) -> Command {
-        let mut command = Command::new(self.path());
+        let is_extractor = matches!(self.program, Program::Extractor(_));
+        let mut command =
+            Command::new(if is_extractor { "/proc/self/exe".as_ref() } else { self.program.path() });
         command
             .env_clear()
             .envs(INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
-        command.env("USER", &self.user).env("HOME", &self.home).env("ROOST_CONFIG", &self.config_file);
+        if !is_extractor {
+            command.env("USER", &self.user).env("HOME", &self.home).env("ROOST_CONFIG", &self.config_file);
+        }
 
+        let expanded = |words: &[String]| -> Vec<String> {
+            let arguments = words.iter().skip(1).filter_map(|word| Template::of_user(word));
+            arguments.map(|word| word.expand(|variable| variable.filtered(self.user.clone()))).collect()
+        };
         match &self.program {
-            Program::Configured(words) => {
-                let arguments = words.iter().skip(1).filter_map(|word| Template::of_user(word));
-                command
-                    .args(arguments.map(|word| word.expand(|variable| variable.filtered(self.user.clone()))))
+            Program::Configured(words) => command.args(expanded(words)),
+            Program::PostLogin { words, environment } => {
+                command.args(expanded(words)).args(PRINT_ENVIRONMENT).envs(environment)
             }
+            Program::Extractor(words) => command.arg0("roost").arg(EXTRACTOR_ARGUMENT).args(words),
             Program::Sieve { arguments, sender, recipient, host, .. } => command.args(arguments).envs([
                 ("SENDER", sender),
                 ("HOST", host),
@@ -115,7 +198,7 @@ impl ProgramRun {
         command
     }
 
-    async fn execute(&self, input: &[u8]) -> Result<Vec<u8>> {
+    async fn execute(&self, input: &[u8]) -> Result<FinishedProgram> {
         let mut child = self
             .command()
             .stdin(Stdio::piped())
@@ -124,27 +207,39 @@ impl ProgramRun {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
+        let group = Pid::from_raw(child.id().context("it has no id")?.cast_signed());
         let (mut stdin, stdout) = child.stdin.take().zip(child.stdout.take()).context("it has no pipes")?;
 
         let finish = async {
-            let read = async {
-                let mut output = Vec::new();
-                stdout.take(self.output_bytes_max + 1).read_to_end(&mut output).await.map(|_| output)
-            };
             // A program need not read its input.
-            let (_, output) = tokio::join!(async move { stdin.write_all(input).await }, read);
+            let (_, output) =
+                tokio::join!(async move { stdin.write_all(input).await }, self.read_output(stdout));
             anyhow::Ok((output?, child.wait().await?))
         };
-        let Ok(finished) = tokio::time::timeout(self.timeout, finish).await else {
-            if let Some(id) = child.id() {
-                killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL)?;
-            }
-            bail!("it was killed after {:?}", self.timeout);
+        let finished = tokio::time::timeout(self.timeout, finish).await;
+        // An extractor leaves no process behind. The group is gone if all have ended.
+        if finished.is_err() || matches!(self.program, Program::Extractor(_)) {
+            let _ = killpg(group, Signal::SIGKILL);
+        }
+        let Ok(finished) = finished else {
+            return Ok(FinishedProgram { end: ProgramEnd::TimedOut, output: Vec::new() });
         };
 
         let (output, status) = finished?;
-        ensure!(output.len() as u64 <= self.output_bytes_max, "its output exceeds limits.message_size");
-        ensure!(status.success(), "{status}");
+        let end = match status.success() {
+            _ if output.len() as u64 > self.output_bytes_max => ProgramEnd::TooMuchOutput,
+            true => ProgramEnd::Succeeded,
+            false => ProgramEnd::Failed(status.code()),
+        };
+        Ok(FinishedProgram { end, output })
+    }
+
+    async fn read_output(&self, stdout: ChildStdout) -> std::io::Result<Vec<u8>> {
+        let is_login = matches!(self.program, Program::PostLogin { .. });
+        let mut stdout = stdout.take(self.output_bytes_max + 1);
+        let mut output = Vec::new();
+        // A login does not wait for what its script has left running in the background.
+        while stdout.read_buf(&mut output).await? > 0 && !(is_login && output.ends_with(LOGIN_ACCEPTED)) {}
         Ok(output)
     }
 }

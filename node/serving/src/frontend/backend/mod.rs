@@ -233,6 +233,7 @@ impl Backend {
     pub fn open_request(&self, user: String, login: Login, unread: Bytes) -> RelayOpen {
         let LoginContext { remote, tls, .. } = self.facts;
         RelayOpen {
+            login_fields: None,
             user,
             remote,
             tls,
@@ -290,8 +291,9 @@ impl Backend {
             BackendRequest::Delivery(request) => self.submit_delivery(ticket, request),
             BackendRequest::CheckScript(text) => {
                 let share = self.share();
+                let extensions = self.services.filter.user_extensions();
                 Some(Box::pin(async move {
-                    let checked = check_script(share.as_deref(), text).await;
+                    let checked = check_script(share.as_deref(), text, extensions).await;
                     (ticket, BackendStep::Answer(BackendReply::Checked(checked)))
                 }))
             }
@@ -638,10 +640,14 @@ impl Backend {
 }
 
 /// Compiles a user's Sieve script within their budget.
-pub(crate) async fn check_script(share: Option<&SessionShare>, text: Arc<[u8]>) -> Result<(), String> {
+pub(crate) async fn check_script(
+    share: Option<&SessionShare>,
+    text: Arc<[u8]>,
+    extensions: Arc<[String]>,
+) -> Result<(), String> {
     let turn = OptionFuture::from(share.map(SessionShare::compiler_turn)).await;
     // CPU-bound, with no volume I/O.
-    let check = move || (session::managesieve::check(&text), turn).0;
+    let check = move || (session::managesieve::check(&text, &extensions), turn).0;
     tokio::task::spawn_blocking(check).await.unwrap_or_else(|error| Err(error.to_string()))
 }
 

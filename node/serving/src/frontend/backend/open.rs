@@ -65,7 +65,7 @@ impl Services {
             tokio::time::sleep(checked.delay).await;
         }
 
-        let record = outcome?;
+        let mut record = outcome?;
         let user = record.user.as_str();
         if let Some(why) = self.standby.refusal(service) {
             let failed = LoginFailed::Unavailable(why.into());
@@ -73,10 +73,11 @@ impl Services {
             return Err(failed);
         }
 
+        Box::pin(self.run_login_programs(&mut record, facts)).await?;
         self.record_login(&record, service);
         self.events.publish(
             config::EventKind::Login,
-            user,
+            record.user.as_str(),
             || serde_json::json!({ "protocol": service, "remote": remote }),
         );
         Ok(record)
@@ -120,7 +121,11 @@ impl Services {
     }
 
     /// Opens a session at the account's current owner, after any handover has finished.
-    pub async fn open_at_owner(&self, open: RelayOpen) -> Result<OpenedAtOwner, LoginFailed> {
+    pub async fn open_at_owner(&self, mut open: RelayOpen) -> Result<OpenedAtOwner, LoginFailed> {
+        if !matches!(open.login, Login::Visitor(_)) {
+            open.login_fields = self.login_fields_of(&open.user);
+        }
+
         let unavailable = |why: String| Err(LoginFailed::Unavailable(why));
         let record = match self.auth.lookup(&open.user).await {
             Ok(Some(record)) => record,
@@ -184,7 +189,7 @@ impl Services {
             return Err(LoginFailed::TooManySessions);
         }
         let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
-        *account.shares.groups.lock() = groups_of(record);
+        *account.shares.groups.lock() = groups_of(&self.with_login_fields(record));
         Ok((account, user.to_owned()))
     }
 }

@@ -243,7 +243,7 @@ impl jmap::Host for OpenAccount {
     }
 
     async fn check_script(&self, text: Arc<[u8]>) -> Result<(), String> {
-        check_script(Some(&self.share), text).await
+        check_script(Some(&self.share), text, self.service.services.filter.user_extensions()).await
     }
 
     fn check_push(&self, url: &str, keys: Option<&PushKeys>) -> jmap::Result<()> {

@@ -14,7 +14,7 @@ use crate::frontend::stream::Stream;
 use crate::relay::Offers;
 
 /// RFC 4954 §4 asks for 12,288 bytes in AUTH.
-const LINE_BYTES_MAX: usize = 16 << 10;
+const LINE_BYTES_MAX: usize = 36 << 10;
 /// Refused commands in a row.
 const ERRORS_MAX: usize = 20;
 

@@ -149,10 +149,13 @@ pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, AdminError> 
     };
     let imported = config_import::import(&args.file, &options);
     let mut imported = imported.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
-    imported.try_connections(|user| match privileges::run_as(Some(user)) {
-        Ok(Some(run_as)) => run_as.drop_privileges().map_err(std::io::Error::other),
-        // `config check` reports a user that does not exist.
-        Ok(None) | Err(_) => Ok(()),
+    imported.try_connections(|config| {
+        privileges::start_passwd_reader(config).map_err(std::io::Error::other)?;
+        match privileges::run_as(config.node.run_as.as_deref()) {
+            Ok(Some(run_as)) => run_as.drop_privileges().map_err(std::io::Error::other),
+            // `config check` reports a user that does not exist.
+            Ok(None) | Err(_) => Ok(()),
+        }
     })?;
 
     let config_import::Imported { toml, findings } = imported;

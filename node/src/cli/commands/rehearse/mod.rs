@@ -1,34 +1,39 @@
 //! `roost rehearse` finds what users would notice after a switch, while Dovecot still serves them.
 //!
-//! Invariant: Roost only reads the stores. See [`doveadm`] for Dovecot's side.
+//! Invariant: no store changes. Dovecot's queries and Roost's node run on overlays.
 
 mod compare;
-mod doveadm;
-mod preview;
+mod dovecot;
+mod node;
+pub(crate) mod overlay;
+mod stage;
+mod view;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
+use nfs_compat::{DiskFs, Fs as _};
 use serde::Serialize;
 
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
 use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::server::load_config;
-use crate::time;
-use doveadm::Doveadm;
-use preview::{Preview, Prospect};
+use crate::server::rehearsal::Scratch;
+use dovecot::Dovecot;
+use stage::{Stage, Verdict};
 
 /// How many users are compared if none is named.
 const SAMPLE_USERS: usize = 20;
+/// The users of one node. This bounds the memory that its overlays take.
+const BATCH_USERS: usize = 20;
 
 /// Compare what Dovecot serves with what Roost would, before a switch
 ///
-/// Run it as root, with --config naming the imported configuration. For each user it compares the home, the folders
-/// with their UIDVALIDITY and number of messages, the subscriptions, the quota limits and the active Sieve script.
-/// It needs no running node and changes no store. Without USER or -A, it takes the first 20 users. Exits with 1 if
-/// a user would notice a difference.
+/// Run it as root, with --config naming the imported configuration. It starts a node on overlays, so no store changes.
+/// For each user it asks the passdbs, opens the account and delivers a message. It compares the folders with their
+/// UIDVALIDITY and number of messages, the subscriptions, the quota limits and the active Sieve script. Without USER
+/// or -A, it takes the first 20 users. Exits with 1 if a user would notice a difference.
 #[derive(Debug, Args)]
 pub(crate) struct RehearseArgs {
     /// The configuration of the running Dovecot
@@ -54,58 +59,48 @@ struct UserReport {
 }
 
 pub(crate) fn run(args: &RehearseArgs, globals: &Globals) -> Result<Exit, AdminError> {
-    let config = load_config(&globals.config_file());
-    let config = config.map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
-    let preview = Preview::open(config)?;
-    let doveadm = Doveadm::new(&args.doveadm, &args.file)?;
+    let config_file = globals.config_file();
+    let config =
+        load_config(&config_file).map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
 
+    let directory = tempfile::Builder::new().prefix("rehearsal-").tempdir()?;
+    let scratch = Scratch(directory.path().canonicalize()?);
+    DiskFs::new().create_dir(&scratch.memory()).map_err(std::io::Error::other)?;
+    // The node's user needs to reach its own directories in there.
+    crate::server::sockets::set_mode(scratch.path(), 0o711).map_err(std::io::Error::other)?;
+
+    let dovecot = Dovecot::new(&args.doveadm, &args.file, scratch.clone())?;
+    let mut stage = Stage::new(config, &config_file, dovecot, scratch)?;
     let mut reports = Vec::new();
-    for user in select_users(args, &preview, &doveadm)? {
-        let mut report = rehearse(&user, &preview, &doveadm)?;
-        // Mail may have arrived between the two looks.
-        if !report.differences.is_empty() {
-            report = rehearse(&user, &preview, &doveadm)?;
+    for batch in select_users(args, &mut stage)?.chunks(BATCH_USERS) {
+        let batch = if args.users.is_empty() { &stage.without_unused(batch)? } else { batch };
+        for (user, verdict) in batch.iter().zip(rehearse(&mut stage, batch)?) {
+            let Some(report) = report_of(user, verdict, args, &mut stage)? else { continue };
+            for difference in report.differences.iter().filter(|_| !globals.json) {
+                print_line(format!("{user}: {difference}").replace(char::is_control, " "));
+            }
+            reports.push(report);
         }
-
-        for difference in report.differences.iter().filter(|_| !globals.json) {
-            print_line(format!("{user}: {difference}").replace(char::is_control, " "));
-        }
-        reports.push(report);
     }
 
-    for warning in doveadm.warnings() {
-        eprint_line(format_args!("warning: {warning}"));
+    for warning in &stage.warnings {
+        eprint_line(format!("warning: {warning}").replace(char::is_control, " "));
     }
-    let affected = reports.iter().filter(|report| !report.differences.is_empty()).count();
-    let compared = reports.iter().filter(|report| !report.moved).count();
-    if globals.json {
-        let value = serde_json::json!({ "compared": compared, "affected": affected, "users": reports });
-        print_line(format_args!("{value:#}"));
-    } else {
-        print_line(format_args!("{affected} of {compared} users would notice a difference"));
-    }
-
-    if compared == 0 {
-        return Err(AdminError::new(
-            ErrorKind::NoUser,
-            "nobody was compared, because Roost serves these users already",
-        ));
-    }
-    Ok(if affected == 0 { Exit::Ok } else { Exit::Error(ErrorKind::CheckFailed) })
+    summarize(&reports, globals)
 }
 
-fn select_users(
-    args: &RehearseArgs,
-    preview: &Preview,
-    doveadm: &Doveadm,
-) -> Result<Vec<String>, AdminError> {
+fn select_users(args: &RehearseArgs, stage: &mut Stage) -> Result<Vec<String>, AdminError> {
     if !args.users.is_empty() {
         return Ok(args.users.clone());
     }
 
-    let mut users = doveadm.users()?;
-    let known: BTreeSet<String> = users.iter().map(|user| preview.canonical(user)).collect();
-    users.extend(preview.users().into_iter().filter(|user| !known.contains(user)));
+    let (mut users, is_complete) = stage.dovecot.users()?;
+    if !is_complete {
+        stage.warnings.insert("Dovecot cannot list all its users".to_owned());
+    }
+    if args.all || users.len() < SAMPLE_USERS {
+        users.extend(stage.further_users(&users)?);
+    }
     if !args.all {
         users.truncate(SAMPLE_USERS);
     }
@@ -116,21 +111,60 @@ fn select_users(
     Ok(users)
 }
 
-fn rehearse(user: &str, preview: &Preview, doveadm: &Doveadm) -> Result<UserReport, AdminError> {
-    let report = |differences| UserReport { user: user.to_owned(), differences, moved: false };
-    let prospect = preview.prospect(user);
-    if matches!(prospect, Ok(Prospect::Moved)) {
-        return Ok(UserReport { moved: true, ..report(Vec::new()) });
+/// A user who seems to differ gets a second look, because a file can move while an overlay reads its directory.
+fn rehearse(stage: &mut Stage, users: &[String]) -> Result<Vec<Verdict>, AdminError> {
+    let differs = |verdict: &Verdict| matches!(verdict, Verdict::Compared(lines) if !lines.is_empty());
+    let mut verdicts = stage.rehearse(users)?;
+    let doubtful = users.iter().zip(&verdicts).filter(|(_, verdict)| differs(verdict));
+    let doubtful: Vec<String> = doubtful.map(|(user, _)| user.clone()).collect();
+
+    if !doubtful.is_empty() {
+        for (first, second) in
+            verdicts.iter_mut().filter(|verdict| differs(verdict)).zip(stage.rehearse(&doubtful)?)
+        {
+            *first = second;
+        }
+    }
+    Ok(verdicts)
+}
+
+/// `None` for a name that is passed over.
+fn report_of(
+    user: &str,
+    verdict: Verdict,
+    args: &RehearseArgs,
+    stage: &mut Stage,
+) -> Result<Option<UserReport>, AdminError> {
+    let is_named = !args.users.is_empty();
+    let report = |differences, moved| Some(UserReport { user: user.to_owned(), differences, moved });
+    Ok(match verdict {
+        Verdict::Compared(differences) => report(differences, false),
+        Verdict::Moved => report(Vec::new(), true),
+        Verdict::Unknown if is_named => return Err(AdminError::no_user(user)),
+        Verdict::Unknown => {
+            stage.warnings.insert(format!("{user} is listed, but neither server has such a user"));
+            None
+        }
+    })
+}
+
+fn summarize(reports: &[UserReport], globals: &Globals) -> Result<Exit, AdminError> {
+    let affected = reports.iter().filter(|report| !report.differences.is_empty()).count();
+    let compared = reports.iter().filter(|report| !report.moved).count();
+    if globals.json {
+        let value = serde_json::json!({ "compared": compared, "affected": affected, "users": reports });
+        print_line(format_args!("{value:#}"));
+    } else {
+        print_line(format_args!("{affected} of {compared} users would notice a difference"));
     }
 
-    let began = time::unix_s();
-    Ok(report(match (doveadm.account(user)?, prospect) {
-        (None, Ok(Prospect::UnknownUser)) => return Err(AdminError::no_user(user)),
-        (None, _) => vec!["Dovecot does not know this user, and Roost would".to_owned()],
-        (Some(_), Ok(Prospect::UnknownUser | Prospect::Moved)) => {
-            vec!["Roost does not know this user, so logins fail and mail bounces".to_owned()]
-        }
-        (Some(_), Err(why)) => vec![format!("the account would not open: {why}")],
-        (Some(now), Ok(Prospect::Served(then))) => compare::differences(&now, &then, preview, began),
-    }))
+    if compared == 0 {
+        let why = if reports.is_empty() {
+            "no listed user has mail: name some"
+        } else {
+            "Roost serves these users already"
+        };
+        return Err(AdminError::new(ErrorKind::NoUser, format!("nobody was compared, because {why}")));
+    }
+    Ok(if affected == 0 { Exit::Ok } else { Exit::Error(ErrorKind::CheckFailed) })
 }

@@ -1,0 +1,113 @@
+//! The ACL groups and quota rules that post-login programs have given to users.
+//!
+//! They travel with a session to the owner of its account, and apply on a node while the user has a session there. The
+//! latest login decides.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use auth::passdb::UserFields;
+use auth::{LoginContext, UserRecord};
+use parking_lot::Mutex;
+use rpc::relay::{Login, RelayOpen};
+use session::LoginFailed;
+
+use super::Services;
+use crate::integrations::post_login::{LoginDecision, LoginPrograms};
+use crate::time;
+
+/// Covers the time until a session is registered, and that for which JMAP remembers a login.
+const GRACE: Duration = Duration::from_secs(60);
+const PROTOCOLS: [&str; 4] = ["imap", "pop3", "managesieve", "jmap"];
+
+pub struct LoginFields {
+    programs: LoginPrograms,
+    table: Mutex<FieldTable>,
+}
+
+#[derive(Default)]
+struct FieldTable {
+    users: HashMap<String, (Instant, UserFields)>,
+    /// The size at which expired entries are removed.
+    sweep_at: usize,
+}
+
+impl LoginFields {
+    pub fn new(programs: LoginPrograms) -> Self {
+        Self { programs, table: Mutex::default() }
+    }
+}
+
+impl Services {
+    /// Runs the post-login programs, and adds their fields to the record.
+    pub(crate) async fn run_login_programs(
+        &self,
+        record: &mut UserRecord,
+        facts: &LoginContext,
+    ) -> Result<(), LoginFailed> {
+        let programs = &self.login_fields.programs;
+        if programs.is_empty() {
+            return Ok(());
+        }
+
+        let user = record.user.as_str();
+        let decision = async { programs.run(record, &self.homes.home(record)?, facts).await };
+        match decision.await {
+            Ok(LoginDecision::Skipped) => {}
+            Ok(LoginDecision::Accepted(fields)) => {
+                self.store_login_fields(user, fields.clone());
+                record.extra.extend(fields);
+            }
+            Ok(LoginDecision::Refused(reason)) => {
+                tracing::info!(user, reason, "the user may not log in");
+                auth::attempts::report_refusal(user, facts, &reason);
+                return Err(LoginFailed::Credentials);
+            }
+            Err(error) => {
+                tracing::warn!(user, "a post-login program failed: {error:#}");
+                return Err(LoginFailed::Unavailable(format!("{error:#}")));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn login_fields_of(&self, user: &str) -> Option<UserFields> {
+        if self.login_fields.programs.is_empty() {
+            return None;
+        }
+        let (stored, fields) = self.login_fields.table.lock().users.get(user).cloned()?;
+        self.is_current(user, stored).then_some(fields)
+    }
+
+    pub(crate) fn with_login_fields<'a>(&self, record: &'a UserRecord) -> Cow<'a, UserRecord> {
+        let mut record = Cow::Borrowed(record);
+        if let Some(fields) = self.login_fields_of(record.user.as_str()) {
+            record.to_mut().extra.extend(fields);
+        }
+        record
+    }
+
+    /// Takes the fields that come with another node's session. One that moves here may be older than those here.
+    pub(crate) fn take_login_fields(&self, open: &RelayOpen) {
+        let is_outdated =
+            matches!(open.login, Login::Resumed { .. }) && self.login_fields_of(&open.user).is_some();
+        if let Some(fields) = open.login_fields.clone().filter(|_| !is_outdated) {
+            self.store_login_fields(&open.user, fields);
+        }
+    }
+
+    fn store_login_fields(&self, user: &str, fields: UserFields) {
+        let mut table = self.login_fields.table.lock();
+        if table.users.len() >= table.sweep_at {
+            table.users.retain(|user, (stored, _)| self.is_current(user, *stored));
+            table.sweep_at = 2 * table.users.len() + 1;
+        }
+        table.users.insert(user.to_owned(), (time::now(), fields));
+    }
+
+    fn is_current(&self, user: &str, stored: Instant) -> bool {
+        time::now() < stored + GRACE
+            || PROTOCOLS.into_iter().any(|name| self.sessions.count_of(user, name) > 0)
+    }
+}

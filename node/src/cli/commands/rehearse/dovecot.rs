@@ -1,0 +1,140 @@
+//! Asks the running Dovecot about its users.
+//!
+//! Even a query makes Dovecot update its indexes and create folders, so each runs on overlays.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+
+use super::overlay::{Elsewhere, Overlays};
+use super::view::{self, AccountView, Row};
+use crate::admin::{AdminError, ErrorKind};
+use crate::server::rehearsal::Scratch;
+
+const EXIT_NO_USER: i32 = 67;
+const EXIT_REFUSED: i32 = 77;
+/// Passdbs that can accept a user whom a lookup does not find.
+const BLIND_DRIVERS: [&str; 7] = ["pam", "shadow", "bsdauth", "lua", "checkpassword", "imap", "ldap"];
+
+pub(super) struct Dovecot {
+    program: PathBuf,
+    config: PathBuf,
+    scratch: Scratch,
+    /// The drivers of the passdbs for ordinary users.
+    pub(super) passdbs: Vec<String>,
+}
+
+/// A user's entry in Dovecot's userdb.
+pub(super) struct DovecotUser {
+    pub(super) name: String,
+    pub(super) home: Option<PathBuf>,
+    /// The home, the mail and the indexes.
+    pub(super) paths: Vec<PathBuf>,
+}
+
+impl Dovecot {
+    pub(super) fn new(program: &Path, config: &Path, scratch: Scratch) -> Result<Self, AdminError> {
+        let passdbs = config_import::passdb_drivers(config);
+        let dovecot =
+            Self { program: program.to_owned(), config: std::path::absolute(config)?, scratch, passdbs };
+        let unusable = |why: String| {
+            let program = program.display();
+            AdminError::new(
+                ErrorKind::Config,
+                format!("{program} is not Dovecot's, or cannot read the configuration: {why}"),
+            )
+        };
+
+        // A link to Roost would be compared with itself.
+        let output =
+            dovecot.run(&["config", "-h", "base_dir"]).map_err(|error| unusable(error.to_string()))?;
+        if !output.status.success() {
+            return Err(unusable(view::reason(&output)));
+        }
+        Ok(dovecot)
+    }
+
+    /// Fails unless overlays can be mounted on these paths.
+    pub(super) fn check_overlays(&self, paths: &[PathBuf]) -> Result<(), AdminError> {
+        let output = self.overlays(paths.to_vec()).command("true".as_ref())?.output()?;
+        if output.status.success() {
+            return Ok(());
+        }
+        let why = format!("{}; a rehearsal needs root, with the right to mount", view::reason(&output));
+        Err(AdminError::new(ErrorKind::NotPermitted, why))
+    }
+
+    fn overlays(&self, paths: Vec<PathBuf>) -> Overlays {
+        Overlays { scratch: self.scratch.clone(), paths, elsewhere: Elsewhere::Write, hidden: None }
+    }
+
+    pub(super) fn protocols(&self) -> io::Result<Vec<String>> {
+        let output = self.run(&["config", "-h", "protocols"])?;
+        Ok(String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect())
+    }
+
+    /// The second value is false if the list may be incomplete.
+    pub(super) fn users(&self) -> io::Result<(Vec<String>, bool)> {
+        let output = self.run(&["user", "*"])?;
+        Ok((
+            String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect(),
+            output.status.success(),
+        ))
+    }
+
+    pub(super) fn user(&self, name: &str) -> Result<Option<DovecotUser>, AdminError> {
+        let output = self.run(&["-f", "json", "user", "--", name])?;
+        if output.status.code() == Some(EXIT_NO_USER) {
+            return Ok(None);
+        }
+
+        // The output is empty for a user whom Dovecot cannot serve, and the next query says why.
+        let rows = view::rows(&output).unwrap_or_default();
+        let fields: Row =
+            rows.iter().map(|row| (view::cell(row, "field"), view::cell(row, "value"))).collect();
+        let home = fields.get("home").filter(|home| !home.is_empty()).map(PathBuf::from);
+        Ok(Some(DovecotUser { name: name.to_owned(), home, paths: paths_in(&fields) }))
+    }
+
+    /// `common` are the paths of the mail that users share.
+    pub(super) fn account(&self, user: &DovecotUser, common: &[PathBuf]) -> io::Result<AccountView> {
+        let overlays = self.overlays([&user.paths, common].concat());
+        AccountView::read(&|command, operands| {
+            let arguments = [&["-f", "json"][..], &command, &["-u", &user.name], operands].concat();
+            self.finish(overlays.command(&self.program)?, &arguments)
+        })
+    }
+
+    /// Whether the passdbs certainly keep this user out.
+    pub(super) fn refuses_login(&self, user: &str) -> io::Result<bool> {
+        let output = self.run(&["auth", "lookup", "-x", "service=imap", "--", user])?;
+        let has_no_login =
+            String::from_utf8_lossy(&output.stdout).lines().any(|line| line.trim().starts_with("nologin"));
+        Ok(match output.status.code() {
+            Some(EXIT_NO_USER) => !self.passdbs.iter().any(|driver| BLIND_DRIVERS.contains(&driver.as_str())),
+            code => code == Some(EXIT_REFUSED) || has_no_login,
+        })
+    }
+
+    pub(super) fn takes_mail(&self, user: &str, service: &str) -> io::Result<bool> {
+        let output = self.run(&["user", "-u", "-x", &format!("service={service}"), "--", user])?;
+        Ok(output.status.success())
+    }
+
+    fn run(&self, arguments: &[&str]) -> io::Result<Output> {
+        self.finish(Command::new(&self.program), arguments)
+    }
+
+    fn finish(&self, mut command: Command, arguments: &[&str]) -> io::Result<Output> {
+        // A worker would run outside the namespace.
+        command.arg("-c").arg(&self.config).args(["-o", "doveadm_worker_count=0"]).args(arguments);
+        command.stdin(Stdio::null()).output()
+    }
+}
+
+fn paths_in(fields: &Row) -> Vec<PathBuf> {
+    let is_path = |name: &String| name == "home" || name == "mail" || name.ends_with("_path");
+    let values = fields.iter().filter(|(name, _)| is_path(name)).flat_map(|(_, value)| value.split(':'));
+    let paths = values.map(|part| Path::new(part.split_once('=').map_or(part, |(_, path)| path)));
+    paths.filter(|path| path.is_absolute()).map(Path::to_owned).collect()
+}

@@ -1,0 +1,206 @@
+//! A real node for a rehearsal: the same program, uid and sandbox, with the stores on overlays.
+#![expect(clippy::disallowed_methods, reason = "the node's log is a file of the rehearsal's own")]
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
+
+use super::overlay::{Elsewhere, Overlays};
+use super::view::{self, AccountView};
+use crate::admin::login::{CheckLogin, FoundUsers, LoginProspect, LookUpUsers};
+use crate::admin::{AdminError, ErrorKind, wire};
+use crate::cli::client::{self, CommandInput};
+use crate::cli::exit::Exit;
+use crate::server::rehearsal::Scratch;
+use crate::time;
+
+const START_WAIT: Duration = Duration::from_secs(60);
+const DELIVERY_WAIT: Duration = Duration::from_secs(120);
+pub(super) const POLL: Duration = Duration::from_millis(50);
+const MESSAGE: &str =
+    "From: <>\r\nAuto-Submitted: auto-generated\r\nSubject: Rehearsal\r\n\r\nThis is not stored.\r\n";
+
+pub(super) struct RehearsalNode {
+    process: Child,
+    config_file: PathBuf,
+    scratch: Scratch,
+}
+
+pub(super) struct RoostUser {
+    pub(super) name: String,
+    pub(super) home: PathBuf,
+}
+
+pub(super) enum Delivery {
+    /// The message was stored, or refused by the user's quota or script.
+    Decided,
+    UnknownUser,
+    Deferred(String),
+}
+
+impl RehearsalNode {
+    /// The inner error says why the node does not start.
+    pub(super) fn start(
+        config_file: &Path,
+        scratch: &Scratch,
+        paths: Vec<PathBuf>,
+        site_files: PathBuf,
+    ) -> io::Result<Result<Self, String>> {
+        let overlays = Overlays {
+            scratch: scratch.clone(),
+            paths,
+            elsewhere: Elsewhere::Read,
+            hidden: Some(site_files),
+        };
+        let mut command = overlays.command(&std::env::current_exe()?)?;
+        command
+            .args(["serve", "--until-stdin-ends", "--rehearsal"])
+            .arg(scratch.path())
+            .arg("--config")
+            .arg(config_file);
+        command.env_remove("NOTIFY_SOCKET").stdin(Stdio::piped()).stdout(Stdio::null());
+
+        let process = command.stderr(std::fs::File::create(scratch.path().join("log"))?).spawn()?;
+        let mut node = Self { process, config_file: config_file.to_owned(), scratch: scratch.clone() };
+
+        let until = time::now() + START_WAIT;
+        while !node.doveadm(&["service", "status"])?.status.success() {
+            if node.process.try_wait()?.is_some() || time::now() > until {
+                return Ok(Err(node
+                    .log()
+                    .pop()
+                    .map_or_else(|| "it gives no reason".to_owned(), |line| line.message)));
+            }
+            std::thread::sleep(POLL);
+        }
+        Ok(Ok(node))
+    }
+
+    /// Empty if the databases cannot list their users.
+    pub(super) fn users(&self) -> Vec<String> {
+        self.look_up("*").map(|found| found.users.into_keys().collect()).unwrap_or_default()
+    }
+
+    pub(super) fn user(&self, name: &str) -> Result<Option<RoostUser>, AdminError> {
+        match self.look_up(name) {
+            Ok(found) => Ok(found.users.into_iter().next().map(|(name, mut fields)| RoostUser {
+                name,
+                home: fields.remove("home").unwrap_or_default().into(),
+            })),
+            Err(error) if error.kind == ErrorKind::NoUser => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn look_up(&self, pattern: &str) -> Result<FoundUsers, AdminError> {
+        client::ask(
+            &self.scratch.admin_socket(),
+            wire::for_site(&LookUpUsers { pattern: pattern.to_owned() }),
+        )
+    }
+
+    pub(super) fn login(&self, user: &str) -> Result<LoginProspect, AdminError> {
+        client::ask(&self.scratch.admin_socket(), wire::for_site(&CheckLogin { user: user.to_owned() }))
+    }
+
+    pub(super) fn account(&self, user: &str) -> io::Result<AccountView> {
+        AccountView::read(&|command, operands| self.ask(command, user, operands))
+    }
+
+    pub(super) fn ask(&self, command: [&str; 2], user: &str, operands: &[&str]) -> io::Result<Output> {
+        self.doveadm(&[&["-f", "json"][..], &command, &["-u", user], operands].concat())
+    }
+
+    pub(super) fn script(&self, user: &str, name: &str) -> Result<Vec<u8>, AdminError> {
+        let arguments = ["sieve", "get", "--", user, name].map(str::to_owned);
+        let mut text = Vec::new();
+        match client::send(&self.scratch.admin_socket(), arguments.into(), CommandInput::Empty, &mut text)? {
+            Exit::Ok => Ok(text),
+            Exit::Failing | Exit::Unknown | Exit::Error(_) => {
+                Err(std::io::Error::other(format!("cannot read the script {name:?} of {user}")).into())
+            }
+        }
+    }
+
+    pub(super) fn deliver_by_command(&self, user: &str) -> io::Result<Delivery> {
+        let mut command = self.roost("deliver")?;
+        let mut child = command.args(["-d", user]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        // The command does not read the message for an unknown user.
+        let _ = child.stdin.take().map(|mut input| input.write_all(MESSAGE.as_bytes()));
+
+        let output = child.wait_with_output()?;
+        Ok(match output.status.code().and_then(|code| u8::try_from(code).ok()) {
+            Some(code) if code == ErrorKind::NoUser.exit_code() => Delivery::UnknownUser,
+            Some(code) if code == 0 || code == ErrorKind::NotPermitted.exit_code() => Delivery::Decided,
+            Some(_) | None => Delivery::Deferred(view::reason(&output)),
+        })
+    }
+
+    pub(super) fn deliver_by_lmtp(&self, user: &str) -> io::Result<Delivery> {
+        let mut socket = UnixStream::connect(self.scratch.lmtp_socket())?;
+        socket.set_read_timeout(Some(DELIVERY_WAIT))?;
+        let mut lines = BufReader::new(socket.try_clone()?).lines();
+        let mut reply = || {
+            let last = lines.find(|line| !line.as_ref().is_ok_and(|line| line.get(3..4) == Some("-")));
+            last.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+        };
+
+        let mut answer = reply()?;
+        for command in
+            ["LHLO rehearsal", "MAIL FROM:<>", &format!("RCPT TO:<{user}>"), "DATA", &format!("{MESSAGE}.")]
+        {
+            if answer.starts_with(['2', '3']) {
+                socket.write_all(format!("{command}\r\n").as_bytes())?;
+                answer = reply()?;
+            }
+        }
+        Ok(match answer.get(4..9) {
+            Some("5.1.1") => Delivery::UnknownUser,
+            _ if answer.starts_with('4') && answer.get(4..9) != Some("4.2.2") => Delivery::Deferred(answer),
+            _ => Delivery::Decided,
+        })
+    }
+
+    pub(super) fn log(&self) -> Vec<LogLine> {
+        let text = std::fs::read(self.scratch.path().join("log")).unwrap_or_default();
+        String::from_utf8_lossy(&text).lines().map(LogLine::parse).collect()
+    }
+
+    fn doveadm(&self, arguments: &[&str]) -> io::Result<Output> {
+        self.roost("doveadm")?.args(arguments).stdin(Stdio::null()).output()
+    }
+
+    fn roost(&self, name: &str) -> io::Result<Command> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .arg("--config")
+            .arg(&self.config_file)
+            .arg("--socket")
+            .arg(self.scratch.admin_socket())
+            .arg(name);
+        Ok(command)
+    }
+}
+
+/// Nothing that the node has written is to be kept.
+impl Drop for RehearsalNode {
+    fn drop(&mut self) {
+        let _ = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
+
+pub(super) struct LogLine {
+    pub(super) message: String,
+    pub(super) fields: serde_json::Value,
+}
+
+impl LogLine {
+    /// What a node prints before its log starts is plain text.
+    fn parse(line: &str) -> Self {
+        let whole: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+        let fields = whole.get("fields").cloned().unwrap_or(whole);
+        Self { message: fields["message"].as_str().unwrap_or(line).to_owned(), fields }
+    }
+}

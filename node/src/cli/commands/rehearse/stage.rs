@@ -1,0 +1,306 @@
+//! Takes a batch of users through one node: a login, a look at the account, and a delivery.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use config::{Config, Driver};
+use nfs_compat::{DiskFs, Fs as _};
+use store::paths::Home;
+
+use super::compare::Views;
+use super::dovecot::{Dovecot, DovecotUser};
+use super::node::{Delivery, POLL, RehearsalNode};
+use super::view::{self, AccountView};
+use crate::admin::{AdminError, ErrorKind};
+use crate::frontend::protocols;
+use crate::server::rehearsal::Scratch;
+use crate::time;
+
+/// How long the subscriptions of a user who has shared mailboxes may take to reach the others.
+const SUBSCRIPTIONS_WAIT: Duration = Duration::from_secs(3);
+
+pub(super) struct Stage {
+    config: Config,
+    config_file: PathBuf,
+    scratch: Scratch,
+    pub(super) dovecot: Dovecot,
+    /// Where a node writes, whoever its users are.
+    common: Vec<PathBuf>,
+    /// A difference for each of Dovecot's protocols that has no listener.
+    unserved: Vec<String>,
+    pub(super) warnings: BTreeSet<String>,
+}
+
+pub(super) enum Verdict {
+    /// With what the user would notice.
+    Compared(Vec<String>),
+    /// Roost serves the user already.
+    Moved,
+    /// Neither server knows the name.
+    Unknown,
+}
+
+/// What is known of a user after the node has ended.
+enum Trial {
+    Decided(Verdict),
+    Opened { faults: Vec<String>, home: PathBuf, view: Box<AccountView> },
+}
+
+impl Stage {
+    pub(super) fn new(
+        config: Config,
+        config_file: &Path,
+        dovecot: Dovecot,
+        scratch: Scratch,
+    ) -> Result<Self, AdminError> {
+        let read =
+            |path: &Path| auth::passdb::decode_text(&DiskFs::new().read(path, 1 << 20).unwrap_or_default());
+        let common = crate::sandbox::writable_paths(&scratch.isolate(config.clone()), config_file, &read);
+        let mut common = common.map_err(|error| AdminError::new(ErrorKind::Config, format!("{error:#}")))?;
+        common.retain(|path| !path.starts_with(scratch.path()));
+
+        let config_file = std::path::absolute(config_file)?;
+        let unserved = unserved_protocols(&config.listen, &dovecot.protocols()?);
+        let stage =
+            Self { config, config_file, scratch, dovecot, common, unserved, warnings: BTreeSet::new() };
+        stage.dovecot.check_overlays(&stage.common)?;
+        Ok(stage)
+    }
+
+    fn start(&self, homes: &[PathBuf]) -> std::io::Result<Result<RehearsalNode, String>> {
+        let site_files = crate::volume::directory(&self.config.mail.root);
+        RehearsalNode::start(&self.config_file, &self.scratch, [&self.common, homes].concat(), site_files)
+    }
+
+    /// The users whom Roost lists, and who are not among these under any spelling.
+    pub(super) fn further_users(&self, known: &[String]) -> Result<Vec<String>, AdminError> {
+        let Ok(node) = self.start(&[])? else { return Ok(Vec::new()) };
+        let mut further: BTreeSet<String> = node.users().into_iter().collect();
+        let others: Vec<_> = known.iter().filter(|name| !further.remove(*name)).collect();
+
+        for name in others {
+            if !further.is_empty()
+                && let Ok(Some(user)) = node.user(name)
+            {
+                further.remove(&user.name);
+            }
+        }
+        Ok(further.into_iter().collect())
+    }
+
+    /// Leaves out the users of the operating system who have no mail, such as those of daemons.
+    pub(super) fn without_unused(&self, names: &[String]) -> Result<Vec<String>, AdminError> {
+        let mut used = Vec::new();
+        for name in names {
+            let is_unused = match nix::unistd::User::from_name(name) {
+                Ok(Some(entry)) => match self.dovecot.user(name)? {
+                    Some(user) if user.home.as_ref().is_some_and(|home| *home != entry.dir) => false,
+                    Some(user) => !self.dovecot.account(&user, &self.common)?.has_mail(),
+                    None => true,
+                },
+                Ok(None) | Err(_) => false,
+            };
+            used.extend((!is_unused).then(|| name.clone()));
+        }
+        Ok(used)
+    }
+
+    /// Returns a verdict for each name.
+    pub(super) fn rehearse(&mut self, names: &[String]) -> Result<Vec<Verdict>, AdminError> {
+        let began = time::unix_s();
+        let mut known = Vec::new();
+        for name in names {
+            let user = self.dovecot.user(name)?;
+            let view = user.as_ref().map(|user| self.dovecot.account(user, &self.common)).transpose()?;
+            known.push(user.zip(view));
+        }
+
+        // An overlay keeps what it has read, so each batch gets a new node.
+        let homes: Vec<PathBuf> = known.iter().flatten().flat_map(|(user, _)| user.paths.clone()).collect();
+        let node = match self.start(&homes)? {
+            Ok(node) => node,
+            Err(why) => {
+                return Ok(names
+                    .iter()
+                    .map(|_| Verdict::Compared(vec![format!("Roost would not start: {why}")]))
+                    .collect());
+            }
+        };
+        let trials = names.iter().zip(&known).map(|(name, known)| self.try_user(&node, name, known.as_ref()));
+        let trials = trials.collect::<Result<Vec<_>, _>>()?;
+        drop(node);
+
+        trials.into_iter().zip(known).map(|(trial, known)| self.conclude(trial, known, began)).collect()
+    }
+
+    fn try_user(
+        &self,
+        node: &RehearsalNode,
+        name: &str,
+        known: Option<&(DovecotUser, AccountView)>,
+    ) -> Result<Trial, AdminError> {
+        let only = |difference: String| Ok(Trial::Decided(Verdict::Compared(vec![difference])));
+        let found = node.user(name);
+        if let Ok(Some(user)) = &found
+            && DiskFs::new().exists(&Home::journal_in(&user.home)).unwrap_or(false)
+        {
+            return Ok(Trial::Decided(Verdict::Moved));
+        }
+
+        let (user, before) = match (found, known) {
+            (Ok(Some(user)), Some((_, before))) => (user, before),
+            (Ok(None), None) => return Ok(Trial::Decided(Verdict::Unknown)),
+            (Ok(Some(_)), None) => {
+                return only("Dovecot does not know this user, and Roost would".to_owned());
+            }
+            (Ok(None), Some(_)) => {
+                return only("Roost does not know this user, so logins fail and mail bounces".to_owned());
+            }
+            (Err(error), _) => return only(format!("logins and mail would be deferred: {}", error.message)),
+        };
+
+        let mut faults = self.unserved.clone();
+        faults.extend(self.login_fault(node, name)?);
+        let mut view = node.account(name)?;
+        if view.folders.is_none() {
+            faults.extend(view.gaps.iter().map(|(_, why)| format!("the account would not open: {why}")));
+        } else {
+            self.await_shared_subscriptions(node, name, before, &mut view)?;
+            faults.extend(self.script_fault(node, name, &view)?);
+            faults.extend(adoption_faults(node, &user.name));
+            faults.extend(self.delivery_fault(node, name)?);
+        }
+        Ok(Trial::Opened { faults, home: user.home, view: Box::new(view) })
+    }
+
+    fn login_fault(&self, node: &RehearsalNode, name: &str) -> Result<Option<String>, AdminError> {
+        let for_users = self
+            .config
+            .auth
+            .passdb
+            .iter()
+            .filter(|entry| entry.master != Some(true) && entry.deny != Some(true));
+        let drivers: Vec<Driver> = for_users.map(|entry| entry.driver).collect();
+        let is_common = |driver: &str| ["static", "oauth2"].contains(&driver);
+        if drivers.iter().all(|driver| is_common(driver.name()))
+            && let Some(lost) = self.dovecot.passdbs.iter().find(|driver| !is_common(driver))
+        {
+            return Ok(Some(format!("logins would be refused: no passdb replaces Dovecot's {lost}")));
+        }
+
+        Ok(match node.login(name) {
+            Ok(prospect) if prospect.may_log_in || !prospect.has_password => None,
+            Ok(_) if self.dovecot.refuses_login(name)? => None,
+            Ok(prospect) => Some(format!("logins would be refused: {}", prospect.reason.unwrap_or_default())),
+            Err(error) => Some(format!("logins would fail: {}", error.message)),
+        })
+    }
+
+    /// With `acl.adopt_owners_subscriptions`, they come with the adoption of the other user's account.
+    fn await_shared_subscriptions(
+        &self,
+        node: &RehearsalNode,
+        name: &str,
+        before: &AccountView,
+        view: &mut AccountView,
+    ) -> std::io::Result<()> {
+        let separator = protocols::names(&self.config).separator;
+        let prefix = format!("{}{separator}", self.config.acl.prefix);
+        let all = before.subscriptions.iter().flatten();
+        let shared: Vec<_> = all
+            .filter(|name| self.config.acl.adopt_owners_subscriptions && name.starts_with(&prefix))
+            .collect();
+
+        for owner in shared.iter().filter_map(|name| name[prefix.len()..].split(separator).next()) {
+            node.ask(["quota", "get"], owner, &[])?;
+        }
+        let until = time::now() + SUBSCRIPTIONS_WAIT;
+        while time::now() < until
+            && view.subscriptions.as_ref().is_some_and(|own| shared.iter().any(|name| !own.contains(*name)))
+        {
+            std::thread::sleep(POLL);
+            let rows = view::rows(&node.ask(["mailbox", "list"], name, &["-s"])?);
+            view.subscriptions = rows.ok().as_deref().map(view::names);
+        }
+        Ok(())
+    }
+
+    fn script_fault(
+        &self,
+        node: &RehearsalNode,
+        name: &str,
+        view: &AccountView,
+    ) -> Result<Option<String>, AdminError> {
+        let sieve = &self.config.sieve;
+        let Some(script) = view.active_script.as_ref().filter(|_| sieve.run_personal) else {
+            return Ok(None);
+        };
+        let checked = sieve::check_with(&node.script(name, script)?, &sieve.user_extensions);
+        Ok(checked.err().map(|error| format!("the Sieve script {script:?} would not run: {error}")))
+    }
+
+    fn delivery_fault(&self, node: &RehearsalNode, name: &str) -> std::io::Result<Option<String>> {
+        let (service, delivery) = if self.config.listen.lmtp.is_empty() {
+            ("lda", node.deliver_by_command(name)?)
+        } else {
+            ("lmtp", node.deliver_by_lmtp(name)?)
+        };
+        let fault = match delivery {
+            Delivery::Decided => return Ok(None),
+            Delivery::UnknownUser => "mail would bounce, as for an unknown user".to_owned(),
+            Delivery::Deferred(why) => format!("mail would be deferred: {why}"),
+        };
+        Ok(self.dovecot.takes_mail(name, service)?.then_some(fault))
+    }
+
+    fn conclude(
+        &mut self,
+        trial: Trial,
+        known: Option<(DovecotUser, AccountView)>,
+        began: i64,
+    ) -> Result<Verdict, AdminError> {
+        let (mut lines, home, roost, (user, before)) = match (trial, known) {
+            (Trial::Opened { faults, home, view }, Some(known)) => (faults, home, view, known),
+            (Trial::Opened { faults, .. }, None) => return Ok(Verdict::Compared(faults)),
+            (Trial::Decided(verdict), _) => return Ok(verdict),
+        };
+        for (part, why) in &before.gaps {
+            self.warnings.insert(format!("{part} were not compared: {why}"));
+        }
+
+        let views = |after| Views { before: &before, roost: &roost, after, began };
+        if roost.folders.is_some() && !views(&before).differences(&self.config).is_empty() {
+            let after = self.dovecot.account(&user, &self.common)?;
+            lines.extend(
+                Views { before: &before, roost: &roost, after: &after, began }.differences(&self.config),
+            );
+        }
+
+        // Users cannot see their home, but it explains the rest.
+        if let Some(old) = user.home.filter(|old| *old != home && !lines.is_empty()) {
+            lines.insert(0, format!("the home is {}, and would be {}", old.display(), home.display()));
+        }
+        Ok(Verdict::Compared(lines))
+    }
+}
+
+/// What the node has logged about rights that it does not enforce.
+fn adoption_faults(node: &RehearsalNode, user: &str) -> Vec<String> {
+    let is_fault = |line: &super::node::LogLine| {
+        line.fields["user"] == user && line.message.contains("restricts the owner")
+    };
+    node.log()
+        .into_iter()
+        .filter(is_fault)
+        .map(|line| format!("{}: {}", line.fields["mailbox"], line.message))
+        .collect()
+}
+
+fn unserved_protocols(listen: &config::Listen, dovecots: &[String]) -> Vec<String> {
+    let protocols = [("imap", [&listen.imap, &listen.imaps]), ("pop3", [&listen.pop3, &listen.pop3s])];
+    let unserved = protocols.into_iter().filter(|(name, listeners)| {
+        listeners.iter().all(|list| list.is_empty()) && dovecots.iter().any(|on| on == name)
+    });
+    unserved.map(|(name, _)| format!("nothing would listen for {}", name.to_uppercase())).collect()
+}

@@ -12,7 +12,8 @@ use crate::block::BlockReader;
 use crate::error::if_readable;
 use crate::manifest::BodyList;
 use crate::names::StoredFile;
-use crate::pack::{BodyBlock, Pack, Part};
+use crate::pack::{BodyBlock, IndexRow, Pack, Part};
+use crate::pack_list::KnownPacks;
 use crate::{AccountKey, BodyId, Error, Repository, Result};
 
 /// At most 16 MiB.
@@ -47,6 +48,8 @@ pub struct Bodies {
     pub(crate) packs: Vec<Pack>,
     /// Sorted by part, with the primary copy first.
     copies: Vec<PartCopy>,
+    /// False while the index of some pack has not been read.
+    is_complete: bool,
     reader: Option<BlockReader>,
     /// The block that was used last is in front.
     cache: VecDeque<(Place, Result<BodyBlock>)>,
@@ -63,10 +66,28 @@ impl Repository {
 
 impl Bodies {
     pub(crate) fn open(repository: &Repository, account: AccountKey, files: &[StoredFile]) -> Result<Self> {
+        Self::open_except(repository, account, files, KnownPacks::new())
+    }
+
+    /// Does not read the `known` packs, which have the current key. Call [`Self::complete`] before reading a body.
+    pub(crate) fn open_except(
+        repository: &Repository,
+        account: AccountKey,
+        files: &[StoredFile],
+        mut known: KnownPacks,
+    ) -> Result<Self> {
         let mut packs = Vec::new();
         let mut copies = Vec::new();
+        let mut is_complete = true;
         for file in files {
-            let (pack, index) = Pack::open(repository, file)?;
+            let (pack, index) = match known.remove(&(file.id, file.size)) {
+                Some(parts) => {
+                    is_complete = false;
+                    let pack = Pack { file: file.clone(), key: repository.cipher.key(), fault: None };
+                    (pack, vec![IndexRow { block_at: 0, parts }])
+                }
+                None => Pack::open(repository, file)?,
+            };
             for row in index {
                 let place = Place { pack: packs.len() as u32, block_at: row.block_at };
                 copies.extend(row.parts.into_iter().map(|part| PartCopy { part, place, is_damaged: false }));
@@ -80,9 +101,19 @@ impl Bodies {
             account,
             packs,
             copies,
+            is_complete,
             reader: None,
             cache: VecDeque::new(),
         })
+    }
+
+    /// Reads the indexes that [`Self::open_except`] has left out.
+    pub(crate) fn complete(&mut self) -> Result<()> {
+        if !self.is_complete {
+            let files: Vec<_> = self.packs.iter().map(|pack| pack.file.clone()).collect();
+            *self = Self::open(&self.repository, self.account, &files)?;
+        }
+        Ok(())
     }
 
     /// Whether the body is stored, and not known to be damaged. It reads nothing.

@@ -14,6 +14,7 @@ mod keep;
 mod manifest;
 mod names;
 mod pack;
+mod pack_list;
 mod prune;
 mod repack;
 mod repository;

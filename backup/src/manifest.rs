@@ -1,7 +1,7 @@
-//! Manifests. Each is one backup of one account, and names bodies but no packs.
+//! Manifests. Each is one backup of one account, and needs bodies but no particular packs.
 //!
-//! Its values are the history, the summary, the bodies, the adopted GUIDs and the state. They are stored with
-//! bincode, so their fields must keep their order.
+//! Its values are the history, the summary, the bodies, the adopted GUIDs, the state and, except in release 0.3.0, a
+//! [`PackList`]. They are stored with bincode, so their fields must keep their order.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::block::{BlockReader, BlockWriter};
 use crate::error::{if_readable, or_note};
 use crate::names::{MANIFEST, StoredFile};
+use crate::pack_list::PackList;
 use crate::{AccountKey, BodyId, Error, FileId, Repository, Result, SaveRequest};
 
 /// The account metadata key that a finished restore sets to its time, in decimal UNIX microseconds. The account may
@@ -134,6 +135,11 @@ pub(crate) struct Manifest {
     reader: BlockReader,
 }
 
+pub(crate) struct ManifestRest {
+    pub guids: Vec<u8>,
+    pub packs: PackList,
+}
+
 impl Manifest {
     pub(crate) fn open(repository: &Repository, file: &StoredFile) -> Result<Self> {
         let mut reader = BlockReader::new(repository, file);
@@ -150,12 +156,14 @@ impl Manifest {
         self.reader.key
     }
 
-    /// Returns the GUIDs.
-    pub(crate) fn verify_rest(&mut self) -> Result<Vec<u8>> {
+    pub(crate) fn verify_rest(&mut self) -> Result<ManifestRest> {
         let guids = self.reader.value()?;
         self.reader.skip_value()?;
+
+        let has_packs = self.reader.offset < self.reader.file.size;
+        let packs = if has_packs { self.reader.value()? } else { PackList::default() };
         self.reader.skip_rest()?;
-        Ok(guids)
+        Ok(ManifestRest { guids, packs })
     }
 
     fn into_backup(mut self) -> Result<Backup> {
@@ -176,6 +184,7 @@ impl Manifest {
         request: &SaveRequest<'_>,
         summary: &Summary,
         bodies: BodyList,
+        packs: &PackList,
     ) -> Result<u64> {
         let directory = AccountKey::of(&summary.description.entry).directory();
         let mut file = BlockWriter::new(repository, &directory, &summary.id.name(MANIFEST))?;
@@ -186,6 +195,7 @@ impl Manifest {
 
         file.value(&request.guids)?;
         file.value(request.state)?;
+        file.value(packs)?;
         file.finish()
     }
 }

@@ -1,5 +1,7 @@
 //! Packs: blocks of bodies, followed by an index. Each block also lists its own parts, so the index can be rebuilt.
 
+use std::collections::BTreeMap;
+
 use bincode::Options;
 use crypt::KeyId;
 use model::ContentId;
@@ -120,6 +122,8 @@ pub(crate) struct PackWriter<'a> {
     index: Vec<IndexRow>,
     block: BodyBlock,
     pub written: Vec<FileId>,
+    /// The pack of each part that was added.
+    pub places: BTreeMap<Part, FileId>,
     pub written_bytes: u64,
 }
 
@@ -142,6 +146,7 @@ impl<'a> PackWriter<'a> {
             index: Vec::new(),
             block: BodyBlock::default(),
             written: Vec::new(),
+            places: BTreeMap::new(),
             written_bytes: 0,
         }
     }
@@ -155,6 +160,7 @@ impl<'a> PackWriter<'a> {
             self.end_pack()?;
         }
 
+        self.places.insert(part, self.id);
         self.block.parts.push(part);
         self.block.data.extend_from_slice(data);
         Ok(())

@@ -13,6 +13,7 @@ use store::body::Body;
 use crate::error::if_readable;
 use crate::manifest::{BodyList, History, Manifest};
 use crate::pack::{PackWriter, Part};
+use crate::pack_list::{KnownPacks, PackList};
 use crate::repack::SETTLED_US;
 use crate::{
     AccountKey, Bodies, BodyId, Description, Error, FileId, ListedBody, Repository, Result, Summary,
@@ -97,7 +98,7 @@ impl Repository {
             return Err(Error::Diverged);
         }
 
-        let last = match files.manifests.last() {
+        let mut last = match files.manifests.last() {
             Some(file) => if_readable(Manifest::open(self, file))?,
             None => {
                 self.tree.create_directory(&account.directory())?;
@@ -108,8 +109,20 @@ impl Repository {
         let sequence = sequence.max(files.packs.last().map_or(0, |file| file.id.sequence));
         let id = FileId { sequence, time_us: request.time_us, tag: rand::random() };
 
-        let mut stored = Bodies::open(self, account, &files.packs)?;
+        let mut guids = None;
+        let mut known = KnownPacks::new();
+        if let Some(last) = last.as_mut().filter(|last| last.key() == self.cipher.key())
+            && let Some(rest) = if_readable(last.verify_rest())?
+        {
+            guids = Some(rest.guids);
+            known = rest.packs.into_known(&last.bodies);
+        }
+
+        let mut stored = Bodies::open_except(self, account, &files.packs, known)?;
         let needs_repair = self.needs_repair(account)?;
+        if needs_repair || stored.packs.iter().any(|pack| pack.fault.is_some()) {
+            stored.complete()?;
+        }
         if needs_repair {
             stored.verify(|_| true)?;
         }
@@ -124,20 +137,19 @@ impl Repository {
             packs,
             used: BTreeSet::new(),
         };
-        let (bodies, mut saved) = saver.save_all(request, open)?;
+        let (bodies, packs, mut saved) = saver.save_all(request, open)?;
 
-        if let Some(mut last) = last
+        if let Some(last) = last
             && saved.written_bytes == 0
-            && last.key() == self.cipher.key()
             && last.history == History::of(request.state)
             && last.summary.description == request.description
             && last.bodies == bodies
-            && if_readable(last.verify_rest())?.as_deref() == Some(request.guids)
+            && guids.as_deref() == Some(request.guids)
         {
             saved.summary = last.summary;
             saved.is_new = false;
         } else {
-            saved.written_bytes += Manifest::write(self, request, &saved.summary, bodies)?;
+            saved.written_bytes += Manifest::write(self, request, &saved.summary, bodies, &packs)?;
         }
 
         if needs_repair {
@@ -163,7 +175,7 @@ impl BodySaver<'_> {
         mut self,
         request: &SaveRequest<'_>,
         open: &mut dyn FnMut(usize) -> Result<Opened>,
-    ) -> Result<(BodyList, Saved)> {
+    ) -> Result<(BodyList, PackList, Saved)> {
         let mut distinct = request.bodies.to_vec();
         distinct.sort_unstable_by_key(|body| (body.id, Reverse(body.save_date)));
         distinct.dedup_by_key(|body| body.id);
@@ -198,12 +210,12 @@ impl BodySaver<'_> {
         let lacking = distinct.extract_if(.., |_| is_saved.next() == Some(false)).collect();
         let bodies = BodyList { saved: distinct, unsaved: lacking };
         self.salvage(&bodies)?;
-        self.finish()?;
+        let packs = self.finish(&bodies)?;
 
         let description = request.description.clone();
         let summary = Summary { id: self.id, description, unsaved: bodies.unsaved.len() as u64 };
         let written_bytes = self.packs.written_bytes;
-        Ok((bodies, Saved { summary, is_new: true, written_bodies, written_bytes, unsaved }))
+        Ok((bodies, packs, Saved { summary, is_new: true, written_bodies, written_bytes, unsaved }))
     }
 
     /// Returns whether the backup can rely on the stored copy. A prune keeps the bodies of the newest backup, the packs
@@ -246,6 +258,14 @@ impl BodySaver<'_> {
 
     /// Writes a body again from earlier packs. Returns false if they have no sound copy.
     fn copy_stored(&mut self, body: BodyId) -> Result<bool> {
+        // The last backup has searched all packs for the bodies that it lacks.
+        let is_lacking =
+            |last: &Manifest| last.bodies.unsaved.binary_search_by_key(&body, |body| body.id).is_ok();
+        if self.last.is_some_and(is_lacking) && !self.stored.contains(body) {
+            return Ok(false);
+        }
+
+        self.stored.complete()?;
         if if_readable(self.stored.stream(body, |_| Ok(())))?.is_none() {
             return Ok(false);
         }
@@ -270,11 +290,12 @@ impl BodySaver<'_> {
     }
 
     /// Ends the last pack. Fails if packs are gone, as they can be after this node was paused for days.
-    fn finish(&mut self) -> Result<()> {
+    fn finish(&mut self, bodies: &BodyList) -> Result<PackList> {
         self.packs.end_pack()?;
         self.used.extend(&self.packs.written);
 
-        for file in self.repository.files(&self.account.directory())?.packs {
+        let mut files = self.repository.files(&self.account.directory())?.packs;
+        for file in &files {
             self.used.remove(&file.id);
         }
         if !self.used.is_empty() {
@@ -282,7 +303,17 @@ impl BodySaver<'_> {
                 "files of the backup were removed while it was written".to_owned(),
             ));
         }
-        Ok(())
+
+        let sound = self.stored.packs.iter().filter(|pack| pack.fault.is_none()).map(|pack| pack.file.id);
+        let sound: BTreeSet<FileId> = sound.chain(self.packs.written.iter().copied()).collect();
+        files.retain(|file| sound.contains(&file.id));
+
+        let key = self.repository.cipher.key();
+        let reused =
+            |part| Some(&self.stored.packs[self.stored.primary(part)?.pack()]).filter(|pack| pack.key == key);
+        Ok(PackList::new(&files, bodies, |part| {
+            self.packs.places.get(&part).copied().or_else(|| Some(reused(part)?.file.id))
+        }))
     }
 }
 

@@ -14,13 +14,19 @@ fn a_change_of_any_byte_and_a_cut_at_any_length_are_found() {
     for (path, bytes) in files {
         let check =
             || if path.starts_with(RUNS) { site.repository.check_runs().unwrap() } else { site.check() };
+        let mut whole_cuts = 0;
         for at in 0..bytes.len() {
             site.flip(&path, at as u64);
             assert!(check().is_damaged(), "byte {at} of {path}");
             site.put(&path, bytes[..at].to_vec());
-            assert!(check().is_damaged(), "{at} bytes of {path}");
+            if !check().is_damaged() {
+                whole_cuts += 1;
+                site.assert_restores();
+            }
             site.put(&path, bytes.clone());
         }
+        // Without its list of packs, a manifest is one of release 0.3.0.
+        assert_eq!(whole_cuts, usize::from(path.contains("manifest")), "{path}");
         assert!(!check().is_damaged());
     }
 }
@@ -85,7 +91,8 @@ fn a_vanished_pack_is_written_again() {
 fn a_damaged_manifest_replaces_no_backup() {
     let mut site = Site::with_waste();
     let manifest = &site.files().manifests[1];
-    site.flip(&manifest.path, manifest.size - 1);
+    // This is in the state, which the list of packs follows.
+    site.flip(&manifest.path, manifest.size - 100);
     assert_eq!(site.prune_twice().unwrap().problems.len(), 1);
 
     let chosen = site.repository.choose(site.account(), None).unwrap();

@@ -51,6 +51,28 @@ fn a_body_is_written_once_and_an_unchanged_account_not_at_all() {
 }
 
 #[test]
+fn new_mail_is_saved_without_reading_a_pack() {
+    let mut site = Site::saved(&[100, 3 * BLOCK_BYTES]);
+    for number in 2..12 {
+        site.now_us += 2 * DAY_US;
+        site.deliver(text(number, 100));
+        site.save().unwrap();
+    }
+
+    let packs: Vec<String> = site.files().packs.iter().map(|pack| pack.name().to_owned()).collect();
+    site.sim.fail_when(ErrorKind::NotPermitted, move |call| {
+        call.operation == Operation::Open && packs.iter().any(|name| call.path.ends_with(name))
+    });
+    for number in 12..14 {
+        site.deliver(text(number, 100));
+        assert_eq!(site.save().unwrap().written_bodies, 1);
+    }
+
+    site.sim.clear_faults();
+    site.assert_restores();
+}
+
+#[test]
 fn unreadable_bodies_are_named_and_the_rest_is_saved() {
     let mut site = Site::new();
     for (number, size) in [(0, 50), (1, 3 * PACK_BYTES), (2, 50), (3, 50), (3, 50)] {

@@ -101,3 +101,9 @@ impl S3Client {
 pub(crate) fn is_absent(error: &Error) -> bool {
     matches!(error, Error::NotFound { source, .. } if source.to_string().contains("NoSuchKey"))
 }
+
+/// Whether the server has answered that the request may succeed later. The library has only a text for the status.
+pub(crate) fn is_busy(error: &Error) -> bool {
+    let text = error.to_string();
+    [429, 500, 502, 503, 504].iter().any(|status| text.contains(&format!("status code: {status}")))
+}

@@ -1,13 +1,22 @@
 //! The objects below a prefix as a tree of files, for backups. Nothing is cached.
+//!
+//! Nobody waits for a backup, so its requests outlast a server that is busy for minutes, and a slow link.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use nfs_compat::Result;
 use object_store::ObjectStoreExt;
 use store::bucket::{FileTree, Listing};
 
-use crate::{Access, Connection, Key, TIMEOUT, time_for};
+use crate::{Access, Connection, Key, PAGE_KEYS, TIMEOUT, client, unavailable};
+
+/// The pauses before a request to a busy server is repeated. They add up to about four minutes.
+const PAUSES_S: [u64; 9] = [1, 2, 4, 8, 15, 30, 60, 60, 60];
+/// A transfer that is slower than this is taken for stalled.
+const BYTES_PER_SECOND_MIN: usize = 4096;
 
 pub struct ObjectTree(Arc<Connection>);
 
@@ -19,6 +28,35 @@ impl ObjectTree {
 
     fn key(&self, path: &str) -> Key {
         format!("{}/{path}", self.0.prefix).into()
+    }
+
+    /// Runs the request that `start` makes, and repeats it while the server is busy.
+    fn run<T, F>(
+        &self,
+        operation: &'static str,
+        key: &Key,
+        limit: Duration,
+        start: impl Fn() -> F,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        let mut pauses = PAUSES_S.into_iter().map(Duration::from_secs);
+        loop {
+            let request = start();
+            let pause = pauses.next();
+            let attempt = async move {
+                match (request.await, pause) {
+                    (Err(error), Some(pause)) if client::is_busy(&error) => Ok(ControlFlow::Continue(pause)),
+                    (result, _) => result.map(ControlFlow::Break),
+                }
+            };
+            match self.0.start(operation, key, limit, attempt)?()? {
+                ControlFlow::Break(value) => return Ok(value),
+                ControlFlow::Continue(pause) => std::thread::sleep(pause),
+            }
+        }
     }
 }
 
@@ -32,25 +70,33 @@ impl FileTree for ObjectTree {
     }
 
     fn write(&self, directory: &str, name: &str, bytes: Vec<u8>) -> Result<()> {
-        let wait = self.0.upload(&self.key(&format!("{directory}/{name}")), bytes.into())?;
-        wait()
+        let key = self.key(&format!("{directory}/{name}"));
+        let store = self.0.client.store_for_upload(&bytes);
+        let store = store.map_err(|error| unavailable("write", &self.0.path(&key), &error.to_string()))?;
+
+        let bytes = bytes::Bytes::from(bytes);
+        self.run("write", &key, time_for(bytes.len()), || {
+            let store = store.clone();
+            let key = key.clone();
+            let bytes = bytes.clone();
+            async move { store.put(&key, bytes.into()).await.map(drop) }
+        })
     }
 
     fn read(&self, path: &str, offset: u64, length: usize) -> Result<Vec<u8>> {
-        let store = Arc::clone(&self.0.store);
-        let key = self.key(path);
-        let request = async move { store.get_range(&key, offset..offset + length as u64).await };
-
-        let wait = self.0.start("read", &self.key(path), time_for(length), request)?;
-        Ok(wait()?.into())
+        self.run("read", &self.key(path), time_for(length), || {
+            let store = Arc::clone(&self.0.store);
+            let key = self.key(path);
+            async move { Ok(store.get_range(&key, offset..offset + length as u64).await?.into()) }
+        })
     }
 
     fn list(&self, directory: &str) -> Result<Listing> {
-        let store = Arc::clone(&self.0.store);
-        let prefix = self.key(directory);
-        let request = async move { store.list_with_delimiter(Some(&prefix)).await };
-        let wait = self.0.start("list", &self.key(directory), TIMEOUT * 3, request)?;
-        let found = wait()?;
+        let found = self.run("list", &self.key(directory), TIMEOUT * 3, || {
+            let store = Arc::clone(&self.0.store);
+            let prefix = self.key(directory);
+            async move { store.list_with_delimiter(Some(&prefix)).await }
+        })?;
 
         let name = |key: &Key| key.filename().unwrap_or_default().to_owned();
         Ok(Listing {
@@ -61,10 +107,58 @@ impl FileTree for ObjectTree {
 
     fn remove(&self, directory: &str, names: &[String]) -> Result<()> {
         let keys: Vec<Key> = names.iter().map(|name| self.key(&format!("{directory}/{name}"))).collect();
-        self.0.delete(&self.key(directory), &keys)
+        keys.chunks(PAGE_KEYS).try_for_each(|keys| {
+            self.run("delete in", &self.key(directory), TIMEOUT * 3, || {
+                self.0.client.clone().delete(keys.to_vec())
+            })
+        })
     }
 
     fn remove_directory(&self, _: &str) -> Result<()> {
         Ok(())
+    }
+}
+
+fn time_for(bytes: usize) -> Duration {
+    TIMEOUT + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test plays the server")]
+    fn a_write_outlasts_a_busy_server_but_not_a_refusal() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let tree = ObjectTree::new(&Access {
+            url: "s3://mail/backup".into(),
+            endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
+            region: "local".into(),
+            access_key: "roost".into(),
+            secret_key: "secret".into(),
+            ca_pem: None,
+        })
+        .unwrap();
+
+        // The library alone gives up after five requests.
+        let statuses = [503; 7].into_iter().chain([200, 403]);
+        let server = std::thread::spawn(move || {
+            for (status, socket) in statuses.zip(listener.incoming()) {
+                let mut socket = socket.unwrap();
+                BufReader::new(&socket).lines().find(|line| line.as_ref().unwrap().is_empty());
+                let head = format!(
+                    "HTTP/1.1 {status} -\r\nETag: 1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+                );
+                socket.write_all(head.as_bytes()).unwrap();
+            }
+        });
+
+        tree.write("", "one", Vec::new()).unwrap();
+        assert!(tree.write("", "two", Vec::new()).unwrap_err().to_string().contains("403"));
+        server.join().unwrap();
     }
 }

@@ -156,6 +156,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if only.starts_with(provider::NAME) {
         return provider::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages);
     }
+    if only == provider::idle::NAME {
+        return provider::idle::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
+    }
     if only == provider::catch_up::NAME {
         return provider::catch_up::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
     }
@@ -238,6 +241,7 @@ fn list_loads(scale: Scale) {
     println!("{:<18} {}", bystanders::logins::NAME, bystanders::logins::ABOUT);
     println!("{:<18} {}", provider::NAME, provider::ABOUT);
     println!("{:<18} {}", provider::many_accounts::NAME, provider::many_accounts::ABOUT);
+    println!("{:<18} {}", provider::idle::NAME, provider::idle::ABOUT);
     println!("{:<18} {}", provider::catch_up::NAME, provider::catch_up::ABOUT);
     for axis in &growth::AXES {
         println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);

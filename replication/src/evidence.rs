@@ -2,13 +2,19 @@
 //!
 //! Invariant: every account that has a witness is counted, whether or not the user database knows it.
 
+use std::time::{Duration, Instant};
+
 use config::ReplicationMode;
 use model::ownership::OwnerNode;
 
 use crate::exchange::CatalogAgreement;
-use crate::host::GenerationId;
+use crate::host::{GenerationId, Host};
 use crate::replicator::{PeerSite, Replicator};
 use crate::time;
+
+/// A node with more accounts than this does not look at all of them for each verdict.
+const SEARCHED_ACCOUNTS_MAX: usize = 1000;
+const SEARCH_TTL: Duration = Duration::from_secs(300);
 
 /// An account that cannot be sent until an operator acts.
 #[derive(Clone, Debug)]
@@ -63,13 +69,7 @@ impl Replicator {
             return evidence;
         }
 
-        let ours = host
-            .stored_accounts()
-            .into_iter()
-            .filter(|account| !matches!(host.owner(*account), OwnerNode::Node(_)));
-        let ours = ours.map(|account| GenerationId::current(host.catalog(), account));
-        let unsent: Vec<_> = ours.filter(|id| !peer.acked.is_settled(*id)).collect();
-
+        let unsent = peer.unsettled(&**host);
         let progress = self.progress.lock();
         evidence.listing_error.clone_from(&progress.listing_error);
         for id in unsent {
@@ -91,5 +91,38 @@ impl Replicator {
         };
         self.peers.iter().any(|peer| peer.mode == ReplicationMode::SemiRequire)
             && !self.peers.iter().any(|peer| can_confirm(peer))
+    }
+}
+
+/// A search for the accounts that a peer has not acknowledged.
+pub(crate) struct UnsettledAccounts {
+    accounts: Vec<GenerationId>,
+    /// The versions of what can unsettle an account: the peer's discarded positions, and ownership.
+    versions: [u64; 2],
+    until: Instant,
+}
+
+impl PeerSite {
+    /// A large node looks at all its accounts once, and after that only at those that were unsettled. A new account
+    /// shows by its stream.
+    fn unsettled(&self, host: &dyn Host) -> Vec<GenerationId> {
+        let versions = [self.acked.discards(), *host.ownership_version().borrow()];
+        let mut last = self.unsettled.lock();
+        let mut search = last
+            .take()
+            .filter(|last| last.versions == versions && time::now() < last.until)
+            .unwrap_or_else(|| {
+                let mut stored = host.stored_accounts();
+                let until = time::now()
+                    + if stored.len() > SEARCHED_ACCOUNTS_MAX { SEARCH_TTL } else { Duration::ZERO };
+                stored.retain(|account| !matches!(host.owner(*account), OwnerNode::Node(_)));
+
+                let current = |account| GenerationId::current(host.catalog(), account);
+                UnsettledAccounts { accounts: stored.into_iter().map(current).collect(), versions, until }
+            });
+
+        search.accounts.retain(|id| !self.acked.is_settled(*id));
+        search.accounts.shrink_to_fit();
+        last.insert(search).accounts.clone()
     }
 }

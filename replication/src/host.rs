@@ -30,8 +30,8 @@ pub trait Host: SiteOwnership + SiteCatalog {
 
     fn standby(&self) -> &Arc<Standby>;
 
-    /// All accounts that this node has registered, including those that are currently closed.
-    fn accounts(&self) -> Vec<Arc<dyn Replica>>;
+    /// The accounts that are in use, have work to do or lack bodies.
+    fn active_accounts(&self) -> Vec<Arc<dyn Replica>>;
 
     /// Whether the user has a home directory, other than what a deletion has left. Checking does not create one.
     async fn has_home(&self, user: &UserRecord) -> Result<bool, HostError>;

@@ -139,6 +139,7 @@ pub struct PeerSite {
     pub(crate) up: watch::Sender<bool>,
     /// True if the catch-up scan has left out accounts because the peer was down.
     pub(crate) is_unscanned: AtomicBool,
+    pub(crate) unsettled: Mutex<Option<crate::evidence::UnsettledAccounts>>,
     /// True once the first heartbeat has succeeded or failed.
     pub(crate) was_called: AtomicBool,
     /// True if an operator has paused replication with this peer in both directions.
@@ -266,6 +267,7 @@ impl Replicator {
             up: watch::Sender::new(false),
             was_called: AtomicBool::new(false),
             is_unscanned: AtomicBool::new(false),
+            unsettled: Mutex::default(),
             paused: AtomicBool::new(paused),
             mode: site.mode,
             policy: PeerPolicy::new(slot, site),

@@ -56,6 +56,14 @@ impl Replicator {
         if is_current { report.sites } else { 0 }
     }
 
+    /// Takes such a result back. It holds until the account changes.
+    pub fn keep_surveyed_sites(&self, account: GenerationId, sites: u16) {
+        if let Some(host) = self.host.get().filter(|_| sites != 0) {
+            let report = SurveyReport { lsn: host.last_record(account.account), sites };
+            self.surveys.0.lock().insert(account, report);
+        }
+    }
+
     /// Asks the peers about those of `accounts` that they are not known to have. Returns the ones that need no stream.
     pub(crate) async fn survey(&self, host: &dyn Host, accounts: &[AccountId]) -> HashSet<AccountId> {
         let entries: Vec<Entry> = accounts.iter().filter_map(|id| settled_entry(host, *id)).collect();

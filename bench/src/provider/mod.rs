@@ -4,6 +4,7 @@
 //! clients do not pause, and deliveries and polls run one after the other so that their costs can be told apart.
 
 pub(crate) mod catch_up;
+pub(crate) mod idle;
 mod link;
 pub(crate) mod many_accounts;
 mod nodes;

@@ -46,8 +46,8 @@ impl Host for NodeContext {
         &self.services.standby
     }
 
-    fn accounts(&self) -> Vec<Arc<dyn Replica>> {
-        self.services.registry.accounts().iter().map(Account::replica).collect()
+    fn active_accounts(&self) -> Vec<Arc<dyn Replica>> {
+        self.services.registry.watched().iter().map(Account::replica).collect()
     }
 
     async fn has_home(&self, user: &UserRecord) -> Result<bool, HostError> {

@@ -13,8 +13,9 @@ use crate::status::by_level;
 use crate::time;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// The pause after a measurement is this many times as long as the measurement.
-const PAUSE_FACTOR: u32 = 20;
+const INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// The pause after a measurement grows with the streams, so that its share of the processor does not.
+const PAUSE_PER_STREAM: Duration = Duration::from_millis(1);
 /// A warning is logged when a peer's lag exceeds this. Recovery is logged when the lag falls to
 /// `CAUGHT_UP_MS`.
 const LATE_MS: u64 = 60_000;
@@ -30,13 +31,12 @@ impl PeerSite {
     ) {
         let mut removed = self.removed.subscribe();
         loop {
-            let began = time::now();
             self.update_lag();
             replicator.prune();
 
-            let pause = time::now().duration_since(began) * PAUSE_FACTOR;
+            let pause = PAUSE_PER_STREAM * u32::try_from(self.streams.lock().len()).unwrap_or(u32::MAX);
             tokio::select! {
-                () = tokio::time::sleep(pause.max(INTERVAL_MIN)) => {}
+                () = tokio::time::sleep(pause.clamp(INTERVAL_MIN, INTERVAL_MAX)) => {}
                 _ = ended.wait_for(|ended| *ended) => return,
                 _ = removed.wait_for(|removed| *removed) => return,
             }

@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns the user on this node whose account has had pending bodies the longest, and for how long.
 pub fn longest_pending(host: &dyn Host) -> Option<(String, Duration)> {
-    let accounts = host.accounts();
+    let accounts = host.active_accounts();
     let waiting = accounts.iter().filter_map(|account| Some((account.pending_bodies_since_us()?, account)));
     // An account that has moved is reported by its new owner.
     let ours = waiting.filter(|(_, account)| host.owner(account.id()) == OwnerNode::Local);

@@ -19,6 +19,7 @@ use crate::host::GenerationId;
 pub(crate) struct AckedPositions {
     positions: Mutex<HashMap<GenerationId, u64>>,
     resets: AtomicU64,
+    forgotten: AtomicU64,
 }
 
 impl AckedPositions {
@@ -43,6 +44,7 @@ impl AckedPositions {
 
     pub(crate) fn forget(&self, account: GenerationId) {
         self.positions.lock().remove(&account);
+        self.forgotten.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Discards all positions, because the peer may have lost data.
@@ -52,7 +54,12 @@ impl AckedPositions {
         *positions = HashMap::new();
     }
 
-    /// How often the positions were discarded.
+    /// How often any position was discarded.
+    pub(crate) fn discards(&self) -> u64 {
+        self.resets() + self.forgotten.load(Ordering::Acquire)
+    }
+
+    /// How often all positions were discarded.
     pub(crate) fn resets(&self) -> u64 {
         self.resets.load(Ordering::Acquire)
     }

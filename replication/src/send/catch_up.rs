@@ -38,8 +38,8 @@ use crate::host::{GenerationId, Host};
 use crate::replicator::{PEER_POLL, PeerSite, Replicator};
 use crate::{Lane, time};
 
-/// Pause after each account, to limit the effect on users.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Pause after a check that has opened its account or has failed, to limit the effect on users.
+const PAUSE: Duration = Duration::from_millis(20);
 /// Accounts checked concurrently, so that one slow open does not block the others.
 const CONCURRENCY: usize = 4;
 /// Delay before ownership is read again, because it changes in bursts.
@@ -439,10 +439,11 @@ impl CatchUpScan {
 
         tokio::spawn(async move {
             let looked = check_account(&replicator, &*host, &user).await;
-            let mut progress = replicator.progress.lock();
+            let was_cheap = matches!(looked, Ok(Checked::Unopened));
             match looked {
-                Ok(()) => progress.at += 1,
+                Ok(_) => replicator.progress.lock().at += 1,
                 Err(why) => {
+                    let mut progress = replicator.progress.lock();
                     let name = user.name(&*host);
                     tracing::debug!(
                         user = name,
@@ -454,10 +455,18 @@ impl CatchUpScan {
                     progress.left.push(user);
                 }
             }
+
+            if !was_cheap {
+                tokio::time::sleep(PAUSE).await;
+            }
             drop(permit);
         });
-        tokio::time::sleep(PAUSE).await;
     }
+}
+
+enum Checked {
+    Opened,
+    Unopened,
 }
 
 /// Starts the account's streams if this node still owns it and a peer may be behind. After an error the check
@@ -466,8 +475,10 @@ async fn check_account(
     replicator: &Arc<Replicator>,
     host: &dyn Host,
     candidate: &Candidate,
-) -> Result<(), ReplicationError> {
-    let Some(OwnedUser { record, generation }) = &owned_user(host, candidate).await? else { return Ok(()) };
+) -> Result<Checked, ReplicationError> {
+    let Some(OwnedUser { record, generation }) = &owned_user(host, candidate).await? else {
+        return Ok(Checked::Unopened);
+    };
     let account = account_id(&record.account);
     let id = GenerationId::current(host.catalog(), account);
     let name = record.user.as_str();
@@ -481,7 +492,7 @@ async fn check_account(
         !peer.policy.sends(name) || (peer.acked.covers(id, last) && !peer.scrub.is_due(account, unix_ms))
     };
     if last > 0 && replicator.peers.iter().all(has_it) {
-        return Ok(());
+        return Ok(Checked::Unopened);
     }
     if last == 0 {
         if stored_entry(host, account).is_some() {
@@ -498,7 +509,7 @@ async fn check_account(
             let stranded = StrandedAccount { user: name.to_owned(), why: "its home is gone" };
             replicator.progress.lock().stranded.insert(id, stranded);
         }
-        return Ok(());
+        return Ok(Checked::Unopened);
     }
 
     replicator.progress.lock().stranded.remove(&id);
@@ -509,7 +520,7 @@ async fn check_account(
     // Start the streams before the check completes, so that the account shows as behind until the peer
     // answers.
     replicator.notify_changed(&account, Lane::Backlog);
-    Ok(())
+    Ok(Checked::Opened)
 }
 
 /// The user for whom an account is opened.

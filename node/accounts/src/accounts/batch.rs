@@ -18,9 +18,6 @@ use crate::accounts::registry::backup_only::is_capture;
 use crate::pool::{Job, Urgency};
 use crate::time;
 
-/// How often a resting account is checked for having lost its epoch.
-const RESTING_CHECK_S: u64 = 60;
-
 /// The work taken from the queue for one run of an account's job.
 struct AccountBatch {
     waiting: Vec<(Request, ReplySender)>,
@@ -258,11 +255,9 @@ impl Account {
     /// Whether the account has background work to do. A resting one catches up with all else when it wakes.
     pub(super) fn is_due(&self, now_us: u64) -> bool {
         if self.residence.is_resting() && self.activity.sessions() == 0 {
-            let is_its_turn =
-                (now_us / 1_000_000 + u64::from(self.id.bucket())).is_multiple_of(RESTING_CHECK_S);
             return now_us >= self.times.wanted_us.load(Ordering::Relaxed)
                 || self.wastes_slot(now_us)
-                || is_its_turn && self.epoch_is_over();
+                || self.epoch_is_over();
         }
 
         let open = self.snapshot.borrow().is_some();

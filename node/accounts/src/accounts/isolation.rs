@@ -12,7 +12,7 @@ use store::volume_io::NotRun;
 
 use super::homes::loads::HomeLoad;
 use super::{Account, Registry};
-use crate::budgets::load::{AccountLoad, PendingCall, RecentUsage, STUCK_S};
+use crate::budgets::load::{PendingCall, RecentUsage, STUCK_S};
 use crate::pool::{QueueStatus, Urgency};
 use crate::time;
 use crate::volume::io_pool::IoKind;
@@ -71,9 +71,7 @@ impl Registry {
     /// Finds the file calls that are stuck, and replaces their threads. Call this once a second.
     pub(super) fn watch_file_calls(&self) {
         let mut stuck_threads = 0;
-        for HomeLoad { account, user, home, load } in
-            self.shared.directory.loads.select(AccountLoad::has_pending_call)
-        {
+        for HomeLoad { account, user, home, load } in self.shared.directory.loads.busy() {
             let was_stuck = load.is_stuck();
             // The queue is emptied first, so that only the requests that have started have an unknown outcome.
             if load.is_stuck_by_next_second()
@@ -105,7 +103,7 @@ impl Registry {
             let seconds = load.stuck_call()?.seconds;
             Some((user, format!("its home has not answered for {seconds} s: {}", home.display())))
         };
-        self.shared.directory.loads.select(AccountLoad::is_stuck).into_iter().filter_map(describe).collect()
+        self.shared.directory.loads.busy().into_iter().filter_map(describe).collect()
     }
 
     /// The usage of each account that is registered or at work.
@@ -123,7 +121,7 @@ impl Registry {
                 stuck: load.stuck_call(),
             }
         };
-        self.shared.directory.loads.select(|_| true).into_iter().map(describe).collect()
+        self.shared.directory.loads.all().into_iter().map(describe).collect()
     }
 
     /// For how long all threads for clients have been taken, if that is long enough to matter.

@@ -170,6 +170,7 @@ pub struct Account {
     shared: Arc<RegistryContext>,
     pool: Weak<Pool>,
     fenced: Arc<registry::fenced::FencedOwners>,
+    watchlist: Arc<registry::watchlist::Watchlist>,
     this: Weak<Account>,
     queue: Mutex<Queue>,
     pub load: Arc<AccountLoad>,
@@ -246,6 +247,7 @@ struct Queue {
     left: bool,
     /// True if the account was closed for a deletion or a rename.
     is_retiring: bool,
+    quiet: Option<registry::watchlist::Quiet>,
 }
 
 impl Queue {
@@ -276,6 +278,7 @@ impl Account {
             shared: Arc::clone(&registry.shared),
             pool: Arc::downgrade(&registry.pool),
             fenced: Arc::clone(&registry.fenced),
+            watchlist: Arc::clone(&registry.watchlist),
             this: this.clone(),
             queue: Mutex::default(),
             load,
@@ -331,6 +334,7 @@ impl Account {
     fn mark_moved(&self) {
         let (waiting, opening) = {
             let mut queue = self.queue.lock();
+            self.end_quiet(&mut queue);
             queue.closed = true;
             queue.left = true;
             queue.held = true;
@@ -436,6 +440,7 @@ impl Account {
             return false;
         }
 
+        self.end_quiet(&mut queue);
         change(&mut queue);
         let urgency = urgency.min(queue.urgency);
         queue.urgency = urgency;

@@ -11,10 +11,12 @@
 //!   its caller has left.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use model::AccountId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SetOnce};
 
@@ -36,7 +38,11 @@ pub struct AccountLoad {
     state: Mutex<LoadState>,
     threads: Semaphore,
     on_stuck: Notify,
+    listed_in: Option<(BusyAccounts, AccountId)>,
 }
+
+/// The accounts whose loads have begun a file call, or have ended, since they were last looked at.
+pub type BusyAccounts = Arc<Mutex<BTreeSet<AccountId>>>;
 
 #[derive(Default)]
 struct LoadState {
@@ -46,6 +52,8 @@ struct LoadState {
     running: u32,
     calls_begun: u64,
     pending: Vec<PendingCall>,
+    /// Whether the account is among the [`BusyAccounts`].
+    is_listed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,11 +73,40 @@ pub struct PendingCall {
 
 impl Default for AccountLoad {
     fn default() -> Self {
-        Self { state: Mutex::default(), threads: Semaphore::new(ACCOUNT_THREADS), on_stuck: Notify::new() }
+        let threads = Semaphore::new(ACCOUNT_THREADS);
+        Self { state: Mutex::default(), threads, on_stuck: Notify::new(), listed_in: None }
+    }
+}
+
+impl Drop for AccountLoad {
+    fn drop(&mut self) {
+        self.list();
     }
 }
 
 impl AccountLoad {
+    pub fn listed_in(busy: &BusyAccounts, account: AccountId) -> Self {
+        let mut load = Self::default();
+        load.listed_in = Some((Arc::clone(busy), account));
+        load
+    }
+
+    fn list(&self) {
+        if let Some((busy, account)) = &self.listed_in {
+            busy.lock().insert(*account);
+        }
+    }
+
+    /// For an account that was taken from the [`BusyAccounts`]. Lists it again if a call is pending, and returns whether so.
+    pub fn relist(&self) -> bool {
+        let mut state = self.state.lock();
+        state.is_listed = !state.pending.is_empty();
+        if state.is_listed {
+            self.list();
+        }
+        state.is_listed
+    }
+
     /// Charges the calling thread to this account until the guard is dropped.
     pub fn enter(self: &Arc<Self>) -> RunningJob {
         let mut state = self.state.lock();
@@ -111,10 +148,6 @@ impl AccountLoad {
             self.on_stuck.notify_waiters();
         }
         stuck
-    }
-
-    pub fn has_pending_call(&self) -> bool {
-        !self.state.lock().pending.is_empty()
     }
 
     /// The oldest call that is stuck.
@@ -250,6 +283,9 @@ impl FileCall {
         let mut state = load.state.lock();
         state.usage.file_calls += 1.0;
         state.calls_begun += 1;
+        if !std::mem::replace(&mut state.is_listed, true) {
+            load.list();
+        }
 
         let number = state.calls_begun;
         state.pending.push(PendingCall { number, alarm: StuckAlarm::current(), operation, seconds: 0 });

@@ -95,7 +95,7 @@ impl NodeContext {
         metrics.catalog_bytes.set(wide(self.services.directory.catalog.read().heap_bytes() as u64));
         metrics.accounts_owned.set(wide(self.services.registry.open_count() as u64));
         let without_body =
-            self.services.registry.accounts().iter().map(|account| account.pending_bodies()).sum();
+            self.services.registry.watched().iter().map(|account| account.pending_bodies()).sum();
         metrics.replication_pending_bodies.set(wide(without_body));
         let waited = missing_bodies::longest_pending(self).map_or(0.0, |(_, waited)| waited.as_secs_f64());
         metrics.replication_pending_bodies_seconds.set(waited);

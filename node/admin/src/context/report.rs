@@ -237,7 +237,7 @@ impl NodeContext {
         let _ = tokio::time::timeout(PROBE_WAIT, registry.look_for_missing_homes()).await;
 
         let mut troubled = registry.stuck_accounts();
-        for account in registry.accounts() {
+        for account in registry.watched() {
             if let Some(why) = account.trouble()
                 && !self.services.is_moving_or_remote(account.id)
                 && !self.is_abandoned(&account).await

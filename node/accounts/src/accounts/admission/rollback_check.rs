@@ -156,6 +156,27 @@ impl Account {
         Ok(())
     }
 
+    /// Whether the check is over, so that all that remains of it is which sites have confirmed it.
+    pub(in crate::accounts) fn has_heard_all_peers(&self) -> bool {
+        let check = &self.rollback_check;
+        let replicator = &self.shared.replicator;
+        let told = check.confirmed_by.load(Ordering::Acquire);
+        *check.wait.borrow() == RollbackWait::Settled
+            && replicator.unreported_peers(&self.user, told).next().is_none()
+            && !check.known.needs_agreement()
+            && check.known.postponed() == Postponed::Nothing
+            && !self.awaits_first_copy()
+            && !replicator.is_refilling()
+    }
+
+    /// Leaves the result to the account's next entry, which could not learn it while the peers are down.
+    pub(in crate::accounts) fn keep_rollback_check(&self) {
+        let id = GenerationId { account: self.id, generation: self.generation() };
+        self.shared
+            .replicator
+            .keep_surveyed_sites(id, self.rollback_check.confirmed_by.load(Ordering::Acquire));
+    }
+
     /// Records that a peer site has changes that were made and lost here.
     pub fn on_rollback_detected(&self) {
         self.rollback_check.wait.send_replace(RollbackWait::Returning);

@@ -24,7 +24,7 @@ impl Registry {
 
     /// Refuses all queued requests that have not started.
     pub fn refuse_waiting(&self) {
-        for account in self.accounts() {
+        for account in self.watched() {
             account.refuse_waiting(NotRun::Suspended);
         }
     }

@@ -12,12 +12,15 @@ use model::AccountId;
 use parking_lot::Mutex;
 
 use super::directory::AccountDirectory;
-use crate::budgets::load::AccountLoad;
+use crate::budgets::load::{AccountLoad, BusyAccounts};
 use crate::volume::account_fs::AccountFs;
 
 /// An entry lasts for as long as its load is in use.
 #[derive(Default)]
-pub struct HomeLoads(Mutex<HashMap<AccountId, KnownLoad>>);
+pub struct HomeLoads {
+    known: Mutex<HashMap<AccountId, KnownLoad>>,
+    busy: BusyAccounts,
+}
 
 struct KnownLoad {
     user: String,
@@ -34,29 +37,42 @@ pub struct HomeLoad {
 
 impl HomeLoads {
     pub fn of(&self, account: AccountId, user: &str, home: &Path) -> Arc<AccountLoad> {
-        let mut all = self.0.lock();
-        let load = all.get(&account).and_then(|known| known.load.upgrade()).unwrap_or_default();
+        let mut all = self.known.lock();
+        let load = all.get(&account).and_then(|known| known.load.upgrade());
+        let load = load.unwrap_or_else(|| Arc::new(AccountLoad::listed_in(&self.busy, account)));
         let known = KnownLoad { user: user.to_owned(), home: home.to_owned(), load: Arc::downgrade(&load) };
         all.insert(account, known);
         load
     }
 
-    /// Lists the loads that `is_wanted` accepts, and forgets those that are no longer in use.
-    pub fn select(&self, is_wanted: impl Fn(&AccountLoad) -> bool) -> Vec<HomeLoad> {
-        let mut selected = Vec::new();
-        self.0.lock().retain(|account, known| {
-            let Some(load) = known.load.upgrade() else { return false };
-            if is_wanted(&load) {
-                selected.push(HomeLoad {
-                    account: *account,
-                    user: known.user.clone(),
-                    home: known.home.clone(),
-                    load,
-                });
+    pub fn all(&self) -> Vec<HomeLoad> {
+        self.known.lock().iter().filter_map(|(account, known)| known.upgrade(*account)).collect()
+    }
+
+    /// Lists the loads with a pending file call, and forgets those that are no longer in use.
+    pub fn busy(&self) -> Vec<HomeLoad> {
+        let mut all = self.known.lock();
+        let listed = std::mem::take(&mut *self.busy.lock());
+
+        let mut busy = Vec::new();
+        for account in listed {
+            match all.get(&account).and_then(|known| known.upgrade(account)) {
+                Some(found) => busy.extend(found.load.relist().then_some(found)),
+                None => drop(all.remove(&account)),
             }
-            true
-        });
-        selected
+        }
+        busy
+    }
+}
+
+impl KnownLoad {
+    fn upgrade(&self, account: AccountId) -> Option<HomeLoad> {
+        Some(HomeLoad {
+            account,
+            load: self.load.upgrade()?,
+            user: self.user.clone(),
+            home: self.home.clone(),
+        })
     }
 }
 

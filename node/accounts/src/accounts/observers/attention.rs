@@ -26,7 +26,6 @@ pub(in crate::accounts) struct Troubles {
     failure: Option<(String, Instant)>,
     /// The start of the last burst of removals, in Unix microseconds.
     removals_since_us: Option<u64>,
-    home_seen_at: Option<Instant>,
     pub(in crate::accounts) is_home_gone: bool,
     /// True if listed messages had no files when the account was last open.
     pub(in crate::accounts) has_lost_bodies: bool,
@@ -90,24 +89,23 @@ impl Account {
     /// Blocking.
     fn look_for_home(&self) {
         let Ok(exists) = self.fs.exists(&Home::journal_in(&self.location.home)) else { return };
-        let mut troubles = self.troubles.lock();
-        troubles.is_home_gone = !exists;
-        troubles.home_seen_at = Some(time::now());
+        self.troubles.lock().is_home_gone = !exists;
+        if !exists {
+            self.end_quiet(&mut self.queue.lock());
+        }
     }
 }
 
 impl Registry {
     /// An account that is not used does not notice that its home was removed.
     pub async fn look_for_missing_homes(&self) {
-        let mut accounts: Vec<Arc<Account>> = self.accounts();
+        let mut accounts = self.next_in_turn(HOMES_MAX);
         accounts.retain(|account| {
             account.snapshot().is_some_and(|snapshot| snapshot.lsn > 0)
                 || account.troubles.lock().is_home_gone
         });
         // One that is at work notices by itself, and another look would hang with it.
         accounts.retain(|account| account.load.running() == 0);
-        accounts.sort_by_cached_key(|account| account.troubles.lock().home_seen_at);
-        accounts.truncate(HOMES_MAX);
 
         let look = |account: Arc<Account>| async move {
             let looked_at = Arc::clone(&account);

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use crate::accounts::{Account, Registry};
 
 impl Account {
-    /// A replicated account's entry stays. It records that the peers have ruled out a rollback, which a new entry
-    /// could not learn while they are down. So does the entry of an account that needs attention.
+    /// The entry of an account that needs attention stays, as does one that still waits for a peer site.
     pub(in crate::accounts) fn is_dormant(&self) -> bool {
         let is_closed = {
             let queue = self.queue.lock();
@@ -14,14 +13,14 @@ impl Account {
         };
         is_closed
             && self.snapshot.receiver_count() == 0
-            && !self.shared.replicator.replicates(&self.user)
+            && (!self.shared.replicator.replicates(&self.user) || self.has_heard_all_peers())
             && self.trouble().is_none()
     }
 }
 
 impl Registry {
     /// Removes the entry unless it is in use.
-    pub(in crate::accounts) fn forget(&self, account: Arc<Account>) {
+    pub(in crate::accounts) fn forget(&self, account: Arc<Account>, now_us: u64) {
         let id = account.id;
         drop(account);
         let mut accounts = self.open.lock();
@@ -32,8 +31,16 @@ impl Registry {
         } else {
             Err(account)
         };
-        if let Err(account) = removed {
-            accounts.open.insert(id, account);
+        match removed {
+            Ok(account) => account.keep_rollback_check(),
+            Err(account) => {
+                accounts.open.insert(id, Arc::clone(&account));
+                drop(accounts);
+                // A stream refers to it for as long as its peer is down.
+                if account.shared.replicator.replicates(&account.user) {
+                    account.become_quiet(now_us);
+                }
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ pub(super) mod residence;
 pub mod takeovers;
 pub(super) mod timers;
 pub mod usage;
+pub(super) mod watchlist;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,6 +44,7 @@ pub struct Registry {
     pub(super) shared: Arc<RegistryContext>,
     pub(super) pool: Arc<Pool>,
     pub(super) fenced: Arc<fenced::FencedOwners>,
+    pub(super) watchlist: Arc<watchlist::Watchlist>,
     open: Mutex<Accounts>,
     /// Held while an account is closed to be reopened under another name or home.
     renaming: tokio::sync::Mutex<()>,
@@ -57,6 +59,8 @@ struct Accounts {
     open: BTreeMap<AccountId, Arc<Account>>,
     /// Buckets that are being handed over. No account is opened in them.
     moving: BTreeSet<u16>,
+    /// Where [`Registry::next_in_turn`] goes on.
+    turn: Option<AccountId>,
 }
 
 impl Registry {
@@ -66,6 +70,7 @@ impl Registry {
             shared,
             pool,
             fenced: Arc::default(),
+            watchlist: Arc::default(),
             open: Mutex::default(),
             renaming: tokio::sync::Mutex::default(),
             changing: tokio::sync::Mutex::default(),
@@ -116,7 +121,12 @@ impl Registry {
             return Err(AccountError::Moving);
         }
         let entry = accounts.open.entry(id);
-        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, key, user, location))))
+        let account = entry.or_insert_with(|| {
+            self.watchlist.add(id);
+            Account::closed(self, key, user, location)
+        });
+        account.end_quiet(&mut account.queue.lock());
+        Ok(Arc::clone(account))
     }
 
     pub(super) fn find(&self, account: AccountId) -> Option<Arc<Account>> {
@@ -130,20 +140,32 @@ impl Registry {
 
     /// Buckets with an account that is open and does not rest.
     pub fn buckets(&self) -> BTreeSet<u16> {
-        let accounts = self.open.lock();
         let is_awake =
             |account: &&Arc<Account>| account.snapshot.borrow().is_some() && !account.residence.is_resting();
-        accounts.open.values().filter(is_awake).map(|account| account.id.bucket()).collect()
+        self.watched().iter().filter(is_awake).map(|account| account.id.bucket()).collect()
     }
 
     /// All registered accounts, including those that are currently closed.
-    pub fn accounts(&self) -> Vec<Arc<Account>> {
+    pub(super) fn accounts(&self) -> Vec<Arc<Account>> {
         self.open.lock().open.values().cloned().collect()
+    }
+
+    /// Some of the registered accounts. Each call goes on where the last one ended.
+    pub(super) fn next_in_turn(&self, count: usize) -> Vec<Arc<Account>> {
+        let mut accounts = self.open.lock();
+        let start = accounts.turn.unwrap_or(any_account(0));
+        let mut all =
+            accounts.open.range(start..).chain(accounts.open.range(..start)).map(|(_, account)| account);
+
+        let some = all.by_ref().take(count).cloned().collect();
+        accounts.turn = all.next().map(|account| account.id);
+        some
     }
 
     /// The number of open accounts.
     pub fn open_count(&self) -> usize {
-        self.open.lock().open.values().filter(|account| account.snapshot.borrow().is_some()).count()
+        let watched = self.watched().iter().filter(|account| account.snapshot.borrow().is_some()).count();
+        watched + self.watchlist.totals().resting
     }
 
     /// Schedules the background work that is due, which includes resting and closing unused accounts. Must be called
@@ -154,21 +176,23 @@ impl Registry {
         }
 
         let now_us = time::unix_us();
-        let mut memory_bytes = 0;
-        let mut resting = 0;
-        for account in self.accounts() {
+        self.watch_due(now_us);
+        let watchlist::QuietTotals { mut resting, mut memory_bytes } = self.watchlist.totals();
+        for account in self.watched() {
             memory_bytes += account.residence.memory_bytes();
-            resting += i64::from(account.residence.is_resting());
+            resting += usize::from(account.residence.is_resting());
             if account.is_due(now_us) {
                 account.schedule_upkeep();
             } else if !account.residence.is_resting() && account.is_dormant() {
-                self.forget(account);
+                self.forget(account, now_us);
+            } else {
+                account.become_quiet(now_us);
             }
         }
 
         self.watch_file_calls();
         self.fenced.report(time::now());
-        self.shared.metrics.accounts_resting.set(resting);
+        self.shared.metrics.accounts_resting.set(i64::try_from(resting).unwrap_or(i64::MAX));
         self.shared.metrics.accounts_memory_bytes.set(memory_bytes.cast_signed());
         if memory_bytes > self.shared.memory_bytes_max {
             self.evict(memory_bytes - self.shared.memory_bytes_max, now_us);

@@ -62,7 +62,7 @@ impl Account {
         self.has_no_users() && (is_over || self.times.is_idle(now_us) || self.is_surplus(now_us))
     }
 
-    fn has_no_users(&self) -> bool {
+    pub(super) fn has_no_users(&self) -> bool {
         self.activity.sessions() == 0 && self.backups.load(Ordering::Acquire) == 0
     }
 

@@ -3,6 +3,9 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
+
+use jepsen::server::{Kind, roost_binary, user};
 
 use super::{InitialMail, Load, Step};
 use crate::servers::Format;
@@ -22,11 +25,25 @@ pub(super) const LOAD: Load = Load {
     },
     stage: |scale| InitialMail { format: Format::Maildir, users: 1, mailboxes: vec![(0, scale.adopted)] },
     side_by_side: 1,
-    steps: &[Step { name: "adoption", rounds_max: 5, is_observed: true, act: adopt }],
+    steps: &[
+        Step { name: "adoption", rounds_max: 5, is_observed: true, act: adopt },
+        Step { name: "after `adopt --prepare`", rounds_max: 5, is_observed: true, act: adopt_prepared },
+    ],
 };
 
 fn adopt(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
     subject.start_fresh(write_uidlist)?;
+    subject.measure(1, |subject| subject.session(0).map(drop))
+}
+
+fn adopt_prepared(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
+    subject.start_fresh(write_uidlist)?;
+    if subject.server.kind() == Kind::Roost {
+        let mut command = Command::new(roost_binary()?);
+        command.args(["adopt", "--prepare", "--rate", "100000", "--user", &user(0), "--config"]);
+        let output = command.arg(subject.server.config_path()).output()?;
+        anyhow::ensure!(output.status.success(), "the preparation failed: {output:?}");
+    }
     subject.measure(1, |subject| subject.session(0).map(drop))
 }
 

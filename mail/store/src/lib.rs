@@ -12,7 +12,9 @@ pub mod fuzz;
 pub mod heal;
 pub mod index;
 pub mod location;
+pub mod parallel;
 pub mod paths;
+pub mod prepared;
 pub mod read_only;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded;

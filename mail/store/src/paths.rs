@@ -61,6 +61,7 @@ pub struct StorageOptions {
     pub name_escape: NameEscape,
     /// The file in which Dovecot has kept the account's METADATA.
     pub attributes: Option<PathBuf>,
+    pub prepared: Option<crate::prepared::PreparedFile>,
 }
 
 /// Paths of one account.
@@ -274,6 +275,10 @@ pub fn bucket_claim(root: &Path) -> PathBuf {
 
 pub fn holds(root: &Path) -> PathBuf {
     root.join(".roost").join("holds")
+}
+
+pub fn prepared(root: &Path) -> PathBuf {
+    root.join(".roost").join("prepared")
 }
 
 pub fn removals(root: &Path) -> PathBuf {

@@ -263,10 +263,14 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
+fn warn_of_typed_times(words: &[OsString]) {
     for warning in typed_time::warnings(words.iter().filter_map(|word| word.to_str())) {
         exit::eprint_line(format_args!("warning: {warning}"));
     }
+}
+
+fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
+    warn_of_typed_times(&words);
 
     let outcome = match cli.command {
         Command::Demo(args) => demo::run(&args, cli.globals.json),
@@ -298,6 +302,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
             commands::backup::extract::run(&args, &cli.globals)
         }
         Command::Doveadm(args) => doveadm::run(args, &cli.globals),
+        Command::Adopt(args) if args.prepare => commands::adopt::prepare::run(&args, &cli.globals),
         Command::Rehearse(args) => commands::rehearse::run(&args, &cli.globals),
         Command::Doctor(args) => commands::doctor::run(&args, &cli.globals),
         Command::Pw(args) => commands::pw::run(&args, cli.globals.json),

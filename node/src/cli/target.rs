@@ -61,7 +61,7 @@ impl Command {
             Self::Flags(command) => command.target(),
             Self::Save(args) => args.target(),
             Self::Password(command) => CommandTarget::User(command.user()),
-            Self::Adopt(args) => CommandTarget::User(&args.user),
+            Self::Adopt(args) => CommandTarget::User(args.user()),
             Self::Release(args) => CommandTarget::User(&args.user),
             Self::Altmove(args) => args.target(),
             Self::Purge(args) => args.target(),

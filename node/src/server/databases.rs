@@ -46,6 +46,16 @@ pub(super) fn open(
     Ok((Arc::new(auth), dicts, hooks))
 }
 
+/// The user databases without the accounts and the dictionaries, for a command that runs without a node.
+pub(crate) fn open_for_lookups(config: &Config, keys: &Arc<KeyFiles>) -> Result<Authenticator> {
+    let scripts = script_options(config, keys, &Dicts::default());
+    let open = |source: &_| options::user_source(source, keys, &scripts).map_err(Into::into);
+    let storage = Arc::new(auth::passdb::NoStorage);
+    let auth =
+        Authenticator::new(options::auth(config, keys, [0; 32])?, Arc::new(DiskFs::new()), storage, &open);
+    Ok(auth.map_err(|error| Misconfigured(error.to_string()))?)
+}
+
 /// `None` unless GSSAPI is offered.
 pub(super) fn kerberos(config: &Config, keys: &Arc<KeyFiles>) -> Result<Option<auth::KerberosOptions>> {
     const KEYTAB_MAGIC: [u8; 2] = [5, 2];

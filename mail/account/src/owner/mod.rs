@@ -172,6 +172,8 @@ struct AdoptionState {
     /// True if the previous server's subscription list could not be read during adoption.
     subscriptions_unreadable: bool,
     waiting: WaitingFolders,
+    /// What was measured in advance, once an adoption has looked for it.
+    prepared: Option<Arc<store::prepared::PreparedMessages>>,
     /// The previous server's METADATA for the mailboxes that are not adopted yet, once it has been read.
     attributes: Option<store::dovecot::attributes::LegacyAttributes>,
 }

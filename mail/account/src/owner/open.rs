@@ -129,13 +129,14 @@ impl Owner {
             setup.format.record_retired(&left.base, now.unix_s());
         }
 
-        let is_settled = found.is_settled;
+        let JournalAtOpen { is_settled, clean_close_hash, .. } = found;
         let home = setup.home.clone();
         let fs = Arc::clone(&setup.fs);
         let fencing = setup.fencing.clone();
         let log = CommitLog::new(fs, &home, setup.account, setup.node, fencing, found, (high_water, stalls));
         let mut owner = Self::assemble(setup, image, log, (replica, high_water), now);
         owner.recovery.uncommitted = uncounted;
+        owner.rest.clean_close_hash = clean_close_hash;
         for healed in healed {
             owner.report_damage(healed);
         }
@@ -472,6 +473,7 @@ impl LoadedAccount {
     ) -> Result<Self, OpenError> {
         let clean_close = pin.and_then(|_| clean_close::read(setup, entries, &mark));
         let is_settled = clean_close.as_ref().is_some_and(|clean_close| clean_close.lsn() == mark.lsn);
+        let clean_close_hash = clean_close.as_ref().and_then(CleanClose::hash);
 
         let mut healed = Vec::new();
         let (image, records_since_checkpoint) = match pin {
@@ -503,6 +505,7 @@ impl LoadedAccount {
             records_since_checkpoint,
             segments_since_checkpoint: segments.len(),
             is_settled: is_settled && records_since_checkpoint < CHECKPOINT_AT_ONCE,
+            clean_close_hash,
         };
         Ok(Self { image, found, loss: None, healed })
     }

@@ -13,7 +13,6 @@ pub mod cache;
 mod captured;
 mod damage;
 pub mod failures;
-pub(crate) mod parallel;
 pub mod query;
 mod recent;
 pub mod search;
@@ -286,7 +285,12 @@ impl Reader {
         let octets = whole.map(|one| one.message.wire_size).sum();
         let numbered: Vec<_> = all.iter().enumerate().collect();
         // Each thread can pass the budget by one message.
-        let read = parallel::map_within(parallel::THREADS_MAX, &numbered, octets, extract_within_budget);
+        let read = store::parallel::map_within(
+            store::parallel::THREADS_MAX,
+            &numbered,
+            octets,
+            extract_within_budget,
+        );
         let read: Vec<_> = read.into_iter().map_while(|extracted| extracted).collect();
 
         let new =

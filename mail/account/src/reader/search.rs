@@ -14,13 +14,13 @@ use message::source::Source;
 use message::{Envelope, Limits, MimePart};
 use model::MailboxId;
 use store::body::Body;
+use store::parallel;
 
 use super::attachments::{self, AttachmentTexts};
 use super::window::Window;
 use super::{PARSE_BYTES_MAX, ReadError, Reader};
 use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
-use crate::reader::parallel;
 use crate::reader::query::Query;
 use crate::reader::thread_id::{ThreadId, ThreadRule};
 use crate::snapshot::MessageView;

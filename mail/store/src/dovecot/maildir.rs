@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use model::{Keyword, SystemFlags, Uid};
-use nfs_compat::{EntryKind, ErrorKind, Fs, Metadata, Result};
+use nfs_compat::{DirEntry, EntryKind, ErrorKind, Fs, Metadata, Result};
 
 use super::acl;
 use super::cache::apply_save_dates;
@@ -163,10 +163,11 @@ fn files(fs: &dyn Fs, mailbox: &Path) -> Result<Files> {
                 Err(error) if error.is_not_found() => continue,
                 entries => entries?,
             };
-            for entry in entries {
+            let look_up = |entry: &DirEntry| fs.metadata(&mailbox.join(part).join(&entry.name));
+            for (entry, metadata) in entries.iter().zip(crate::parallel::map_wide(&entries, look_up)) {
                 let ParsedFileName::Message(name) = filename::read(&entry.name) else { continue };
                 let below = format!("{part}/{}{}", name.base, name.suffix);
-                match fs.metadata(&mailbox.join(&below)) {
+                match metadata {
                     Err(error) if error.is_not_found() => is_moving = true,
                     // A symlink into an inaccessible directory. The error is reported when the message is
                     // read.

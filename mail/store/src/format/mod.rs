@@ -159,7 +159,7 @@ fn found<T>(looked: Result<T>) -> Result<bool> {
 }
 
 /// Maps a not-found error to `None`.
-fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+pub(crate) fn optional<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if error.is_not_found() => Ok(None),

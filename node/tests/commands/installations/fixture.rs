@@ -230,6 +230,12 @@ impl Installation {
         std::fs::rename(path("dovecot"), path("removed")).unwrap();
     }
 
+    /// Whether all IMAP sessions of Dovecot have ended.
+    pub(super) fn is_idle(&self) -> bool {
+        let sessions = self.command("doveadm").args(["-c", "dovecot.conf", "who"]).output().unwrap();
+        !CliOutput::from(sessions).ok().contains(ADA)
+    }
+
     pub(super) fn sqlite(&self, statements: &str) -> String {
         CliOutput::from(
             self.command("sqlite3").args(["-cmd", ".timeout 10000", "run/db", statements]).output().unwrap(),

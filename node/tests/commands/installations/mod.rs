@@ -8,6 +8,7 @@ mod locations;
 mod moving_users;
 mod office;
 mod post_login;
+mod preparation;
 mod rehearsal;
 mod separate_directories;
 mod settings;

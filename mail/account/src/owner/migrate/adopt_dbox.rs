@@ -264,8 +264,11 @@ impl Owner {
         }
 
         let unread = AdoptedStore::base_of(entry, message, message.wire_size.unwrap_or(0));
+        let prepared = self.prepared_messages();
+        let read = || self.setup.format.examine(id, &unread);
         let examined = match text {
-            LegacyBodyState::Whole | LegacyBodyState::Cut => self.setup.format.examine(id, &unread),
+            LegacyBodyState::Whole => prepared.of_legacy(message).map_or_else(read, Ok),
+            LegacyBodyState::Cut => read(),
             LegacyBodyState::Gone => Ok(placeholder_body(entry, message)),
         };
         let examined = match examined {

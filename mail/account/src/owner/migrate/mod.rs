@@ -9,3 +9,4 @@ pub(crate) mod legacy_modseq;
 mod mbox;
 mod mbox_fingerprints;
 pub(crate) mod on_demand;
+mod prepared;

@@ -19,7 +19,6 @@ use crate::api::replication::SyncRequest;
 use crate::api::{Change, Maintenance, Request, Scan, SeenChange};
 use crate::owner::setup::AdoptionTiming;
 use crate::owner::{Now, Owner};
-use crate::reader::parallel;
 use crate::snapshot::quota::QuotaAmount;
 
 /// The background work leaves this much time to the client that has opened the account.
@@ -217,8 +216,8 @@ impl Owner {
         let Some((&id, folder)) = next else { return };
 
         let bases = folder.unread.split_off(folder.unread.len().saturating_sub(FILES_PER_TICK));
-        let format = &*self.setup.format;
-        let examined = parallel::map(&bases, 0, |base| format.examine(id, base));
+        let examined = self.examine_files(id, &bases);
+        let Some(folder) = self.adoption.waiting.folders.get_mut(&id) else { return };
         // A file that fails is read again by the adoption, which decides what the error means.
         let read =
             bases.into_iter().zip(examined).filter_map(|(base, examined)| Some((base, examined.ok()?)));

@@ -120,6 +120,19 @@ impl Owner {
             || length <= self.setup.limits.whole_checkpoint_bytes
             || self.log.justifies_checkpoint(last_run)
     }
+
+    /// Whether the next owner replays the latest records for less than a checkpoint costs this one.
+    pub(crate) fn is_cheaper_to_replay(&self) -> bool {
+        const FEW_RECORDS: u64 = 64;
+        /// Writing a smaller checkpoint costs about as much as recording a clean close.
+        const SMALL_BYTES: u64 = 16 << 10;
+
+        let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
+        length > SMALL_BYTES
+            && self.log.records_since_checkpoint() <= FEW_RECORDS
+            && !self.image.kept.needs_checkpoint
+            && !self.log.justifies_checkpoint(length)
+    }
 }
 
 impl AccountImage {

@@ -78,6 +78,10 @@ impl CleanClose {
         self.mark.4
     }
 
+    pub(crate) fn hash(&self) -> Option<u64> {
+        Some(journal::content_hash(&options().serialize(self).ok()?))
+    }
+
     /// Restores the saved queue and `\Recent` marks. The image must be replayed exactly up to this file's
     /// LSN.
     pub(crate) fn apply_to(self, image: &mut AccountImage) {

@@ -116,6 +116,8 @@ pub(crate) struct JournalAtOpen {
     pub(crate) segments_since_checkpoint: usize,
     /// True if a clean close has already flushed the write-back for those records ([`crate::owner::persist::clean_close`]).
     pub(crate) is_settled: bool,
+    /// The hash of the clean-close file, if that applies.
+    pub(crate) clean_close_hash: Option<u64>,
 }
 
 impl CommitLog {

@@ -24,7 +24,6 @@ use crate::owner::ops::append::{new_message_id, refused_by_disk};
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
 use crate::owner::replica::first_use::CreationTiming;
 use crate::owner::state::writeback_queue::{FileInMailbox, FlagState};
-use crate::reader::parallel;
 use crate::snapshot::{MailboxView, MessageView};
 
 /// Maximum files ingested in one commit.
@@ -395,13 +394,8 @@ impl Owner {
         let mut listed = Vec::new();
         let mut unlisted = Vec::new();
         let mut neighbour: Option<ExternalUidList> = None;
-        let examined = {
-            let format = &*self.setup.format;
-            let waiting = &self.adoption.waiting;
-            let examine =
-                |base: &str| waiting.examined(id, base).map_or_else(|| format.examine(id, base), Ok);
-            parallel::map(&new, 0, |(file, _)| examine(&file.base))
-        };
+        let bases: Vec<_> = new.iter().map(|(file, _)| Arc::clone(&file.base)).collect();
+        let examined = self.examine_files(id, &bases);
         for ((file, own), examined) in new.into_iter().zip(examined) {
             let examined = match examined {
                 // The file disappeared during the scan.

@@ -141,7 +141,8 @@ impl Owner {
         }
         if self.is_healthy()
             && !self.has_pending()
-            && let Err(refused) = self.write_back(now, self.is_worth_a_checkpoint())
+            && let Err(refused) =
+                self.write_back(now, self.is_worth_a_checkpoint() && !self.is_cheaper_to_replay())
         {
             self.log_failure("cannot finish the write-back; the next owner will complete it", &refused);
         }
@@ -159,6 +160,7 @@ impl Owner {
         if !self.is_pinned() {
             self.reclaim_space(now);
         }
+        self.discard_prepared();
         self.purge_cache(now, true);
         self.save_scan_state();
     }

@@ -78,6 +78,7 @@ impl Owner {
         self.check_read_failures(now);
         if !self.has_pending() {
             self.adopt_in_background(now);
+            self.discard_prepared();
         }
         self.autoexpunge(now);
         if self.has_pending() {

@@ -4,13 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use nfs_compat::{File, Result};
+use model::MailboxId;
+use nfs_compat::{File, Metadata, Result};
 
-use super::{Maildir, filename};
+use super::{Maildir, filename, unix_seconds};
 use crate::body::Body;
 use crate::dovecot::dbox::read_at;
 use crate::format::dbox::is_unmounted;
-use crate::format::examine;
+use crate::format::{Examined, examine};
 use crate::transform::{DecodedBody, Magic};
 
 /// A file up to this size is read whole by the call that detects its encoding.
@@ -20,6 +21,27 @@ impl Maildir {
     /// Wraps a message file. `measured` is the size and wire size from the journal. Sizes in a foreign name can be wrong.
     pub(super) fn body(&self, file: Box<dyn File>, base: &str, measured: Option<(u64, u64)>) -> Result<Body> {
         let metadata = file.metadata()?;
+        self.body_of(file, &metadata, base, measured)
+    }
+
+    pub(crate) fn examine_file(&self, file: Box<dyn File>, base: &str) -> Result<Examined> {
+        let metadata = file.metadata()?;
+        examine(&self.body_of(file, &metadata, base, None)?, unix_seconds(metadata.modified))
+    }
+
+    /// The attributes of a listed message's file, unless it has moved since the listing.
+    pub fn file_metadata(&self, mailbox: MailboxId, base: &str) -> Result<Metadata> {
+        let (path, _) = self.expected_path(&mut self.mailbox(mailbox)?.lock(), base)?;
+        self.fs.metadata(&path)
+    }
+
+    fn body_of(
+        &self,
+        file: Box<dyn File>,
+        metadata: &Metadata,
+        base: &str,
+        measured: Option<(u64, u64)>,
+    ) -> Result<Body> {
         let named = filename::sizes(base);
         let own = filename::read_own(base);
         let length = metadata.length;

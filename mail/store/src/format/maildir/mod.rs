@@ -575,9 +575,7 @@ impl ExternalChanges for Maildir {
             file => file?,
         };
 
-        let body = self.body(file, base, None)?;
-        let modified = body.file().metadata()?.modified;
-        super::examine(&body, unix_seconds(modified))
+        self.examine_file(file, base)
     }
 
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {

@@ -9,6 +9,7 @@ use account::Owner;
 use nfs_compat::{Fs, Result};
 use store::format::maildir::NameEscape;
 use store::paths::StorageOptions;
+use store::prepared::PreparedFile;
 use store::transform::Encoding;
 
 use crate::accounts::Account;
@@ -70,6 +71,7 @@ impl Account {
             prefers_objects: storage.prefers_objects,
             mbox,
             name_escape: storage.name_escape,
+            prepared: Some(PreparedFile::new(Arc::clone(&shared.fs), shared.directory.root(), self.id)),
             attributes: storage.attribute_file.as_ref().and_then(|path| path.expand(self.home(), &self.user)),
         })
     }

@@ -40,8 +40,8 @@ use shared_packs::PackedRanges;
 
 pub use read::PageUnreadable;
 
-/// Smaller accounts are read in a few milliseconds, and take less than a megabyte.
-pub const SPILLED_MESSAGES_MIN: usize = 2000;
+/// Decoding the checkpoint of a smaller account costs less than opening its page file.
+pub const SPILLED_MESSAGES_MIN: usize = 300;
 /// Pages unused for this long are evicted within another such period.
 pub(crate) const IDLE_US: u64 = 30_000_000;
 /// More idle dirty pages than this trigger a checkpoint, so that they can be evicted.

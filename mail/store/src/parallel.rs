@@ -8,12 +8,14 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-const HELPERS_MAX: usize = 16;
+const HELPERS_MAX: usize = 48;
 /// Files needed to justify a thread. Starting one costs as much as reading a few files.
 const FILES_PER_THREAD: usize = 64;
 /// Maximum threads that the file count alone justifies. Without I/O waits, more would cost more than they
 /// save.
-pub(super) const THREADS_MAX: usize = 6;
+pub const THREADS_MAX: usize = 6;
+/// The threads of an adoption, which mostly waits for the volume.
+const WIDE_THREADS_MAX: usize = 32;
 const BYTES_PER_THREAD: u64 = 1 << 20;
 
 static HELPERS: AtomicUsize = AtomicUsize::new(0);
@@ -34,17 +36,8 @@ impl Drop for HelperPermit {
     }
 }
 
-/// Runs `work` on each file. `octets` is the total size to be read, or 0 if it is unknown.
-pub(crate) fn map<File: Sync, Done: Send>(
-    files: &[File],
-    octets: u64,
-    work: impl Fn(&File) -> Done + Sync,
-) -> Vec<Done> {
-    map_within(usize::MAX, files, octets, work)
-}
-
-/// Like [`map`], on at most this many threads.
-pub(crate) fn map_within<File: Sync, Done: Send>(
+/// Runs `work` on each file, on at most this many threads. `octets` is the total size to be read, or 0 if it is unknown.
+pub fn map_within<File: Sync, Done: Send>(
     threads_max: usize,
     files: &[File],
     octets: u64,
@@ -53,6 +46,21 @@ pub(crate) fn map_within<File: Sync, Done: Send>(
     let for_octets = usize::try_from(octets / BYTES_PER_THREAD).unwrap_or(usize::MAX);
     let threads =
         (files.len() / FILES_PER_THREAD).min(THREADS_MAX).max(for_octets).min(files.len()).min(threads_max);
+    map_on(threads.min(HELPERS_MAX / 3), files, work)
+}
+
+/// Like [`map_within`], for work that consists of a few file calls.
+pub fn map_wide<File: Sync, Done: Send>(files: &[File], work: impl Fn(&File) -> Done + Sync) -> Vec<Done> {
+    let threads =
+        if files.len() < 2 * FILES_PER_THREAD { 1 } else { (files.len() / 16).min(WIDE_THREADS_MAX) };
+    map_on(threads, files, work)
+}
+
+fn map_on<File: Sync, Done: Send>(
+    threads: usize,
+    files: &[File],
+    work: impl Fn(&File) -> Done + Sync,
+) -> Vec<Done> {
     if threads <= 1 {
         return files.iter().map(work).collect();
     }
@@ -102,7 +110,7 @@ mod tests {
         let files: Vec<u32> = (0..1000).collect();
         // Other tests in this process may briefly hold all the permits.
         let is_shared = (0..100).any(|_| {
-            let doubled = map(&files, 0, |file| {
+            let doubled = map_wide(&files, |file| {
                 let mut workers = workers.lock();
                 workers.insert(std::thread::current().id());
                 joined.notify_all();

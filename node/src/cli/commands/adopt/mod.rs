@@ -1,5 +1,7 @@
 //! `roost adopt` takes over another server's store before the first login.
 
+pub(crate) mod prepare;
+
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -39,20 +41,39 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArgs {
     /// Path of a Maildir, an mdbox or sdbox directory, an mbox file, or a directory of mbox files
-    path: PathBuf,
-    #[arg(long)]
-    pub(crate) user: String,
+    #[arg(required_unless_present = "prepare", conflicts_with = "prepare")]
+    path: Option<PathBuf>,
+    #[arg(long, required_unless_present = "all")]
+    user: Option<String>,
     /// Only report what would be adopted; works without a running server
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Only read and hash the user's messages, so that the adoption need not; works while the other server runs
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) prepare: bool,
+    /// Prepare all users
+    #[arg(short = 'A', long, requires = "prepare", conflicts_with_all = ["user", "path"])]
+    all: bool,
+    /// The MiB that a preparation reads in a second, at most; each message counts as 32 KiB or more
+    #[arg(long, value_name = "MIB", default_value = "32", conflicts_with = "path")]
+    rate: std::num::NonZeroU32,
 }
 
 impl AdoptArgs {
+    /// Empty only for a preparation.
+    pub(crate) fn user(&self) -> &str {
+        self.user.as_deref().unwrap_or_default()
+    }
+
+    fn path(&self) -> &Path {
+        self.path.as_deref().unwrap_or(Path::new(""))
+    }
+
     /// The arguments to send to the node. The path is made absolute, because the node has a different working
     /// directory.
     pub(crate) fn to_arguments(&self) -> Result<Vec<String>, AdminError> {
         let mut words =
-            vec!["adopt".to_owned(), format!("--user={}", self.user), absolute_argument(&self.path)?];
+            vec!["adopt".to_owned(), format!("--user={}", self.user()), absolute_argument(self.path())?];
         if self.dry_run {
             words.push("--dry-run".to_owned());
         }
@@ -62,7 +83,7 @@ impl AdoptArgs {
 
 pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, AdminError> {
     let services = &context.running.services;
-    let record = context.find_user(&args.user).await?;
+    let record = context.find_user(args.user()).await?;
     let place = services.homes.location(&record).map_err(|error| AdminError::usage(error.to_string()))?;
     let configured =
         place.configured_store(context.running.config.mail.location.as_ref(), record.user.as_str());
@@ -70,7 +91,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
     let configured = configured.map_err(|error| AdminError::usage(error.to_string()))?;
 
     let fs = services.fs_of(&record);
-    let path = args.path.clone();
+    let path = args.path().to_owned();
     let location = context.running.config.mail.location.clone();
     let user = record.user.clone();
     let inspect = move || {
@@ -100,7 +121,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
     if !args.dry_run && !is_served {
         if !is_in_place {
             let to = home.join(name(kind));
-            let from = args.path.display();
+            let from = args.path().display();
             let to = to.display();
             let message = format!(
                 "{from} is not in the account's home: move it to {to} and adopt it there, or name it in mail.location"
@@ -123,7 +144,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
 async fn take_back(context: &Context, args: &AdoptArgs, record: &UserRecord) -> Result<Exit, AdminError> {
     let _transit = context.running.services.begin_transit(record).await.map_err(AdminError::try_again)?;
     let _permitted = permit(context, record).await?;
-    dsync::copy_store(context, &args.user, &args.path).await
+    dsync::copy_store(context, args.user(), args.path()).await
 }
 
 /// Whether the old server has added mail to a store that the account reads in place.
@@ -150,7 +171,7 @@ async fn copy_again(
     record: &UserRecord,
     store: Arc<LegacyStore>,
 ) -> Result<Exit, AdminError> {
-    let exit = dsync::copy_store(context, &args.user, &args.path).await?;
+    let exit = dsync::copy_store(context, args.user(), args.path()).await?;
     if exit == Exit::Ok {
         let account = context.open(record).await?.account;
         let note =
@@ -188,7 +209,7 @@ fn with_side_files(
 /// is assumed to be the home.
 pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let fs = DiskFs::new();
-    let path = PathBuf::from(absolute_argument(&args.path)?);
+    let path = PathBuf::from(absolute_argument(args.path())?);
     let home = if fs.exists(&Home::journal_in(&path)).unwrap_or(false) {
         &path
     } else {
@@ -198,8 +219,8 @@ pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exi
     let location =
         crate::server::load_config(&globals.config_file()).ok().and_then(|config| config.mail.location);
     let place = AccountLocation { home: home.to_owned(), ..AccountLocation::default() };
-    let configured = place.configured_store(location.as_ref(), &args.user).ok().flatten();
-    let fs = with_side_files(Arc::new(fs), &place, location.as_ref(), &args.user, configured.as_ref())?;
+    let configured = place.configured_store(location.as_ref(), args.user()).ok().flatten();
+    let fs = with_side_files(Arc::new(fs), &place, location.as_ref(), args.user(), configured.as_ref())?;
 
     let InspectedStore { kind, store, quota, is_served, .. } = inspect_store(&*fs, home, &path, configured)?;
     let (text, value) = describe(kind.map_or("mbox", name), &store, quota, true, is_served);
@@ -250,7 +271,7 @@ async fn mbox(context: &Context, args: &AdoptArgs, store: &LegacyStore) -> Resul
         let output = format!("This mbox would be copied into the account:\n{}", text(store));
         return context.respond(output, json("mbox", store, true, false)).await;
     }
-    dsync::copy_store(context, &args.user, &args.path).await
+    dsync::copy_store(context, args.user(), args.path()).await
 }
 
 /// The result of inspecting a store before adoption.

@@ -1,0 +1,223 @@
+//! `roost adopt --prepare` reads and hashes the stores while another server still serves them. It needs no node.
+//!
+//! Invariant: it reads with the uid that the node would use, and writes only to the site's own directory.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use auth::{Authenticator, UserRecord};
+use config::Config;
+use model::user::account_id;
+use nfs_compat::{DiskFs, Fs, IdentityFs};
+use rpc::admin::Progress;
+use serde::Serialize;
+use store::dovecot::{self, Location};
+use store::paths::{Home, StorageOptions};
+use store::prepared::{PreparedFile, StoreReader};
+
+use super::{AdoptArgs, with_side_files};
+use crate::accounts::homes::{AccountLocation, Homes, owners};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::Globals;
+use crate::cli::exit::{Exit, eprint_line, print_line};
+use crate::cli::progress::ProgressDisplay;
+use crate::frontend::key_files::KeyFiles;
+use crate::server::{databases, load_config, privileges, sockets, storage_options};
+use crate::time;
+
+/// What opening a file costs a disk.
+const MESSAGE_BYTES_MIN: u64 = 32 << 10;
+/// An interrupted preparation loses at most this much work.
+const SAVE_EVERY: Duration = Duration::from_secs(60);
+const SHOW_EVERY: Duration = Duration::from_millis(200);
+
+#[derive(Default, Serialize)]
+struct Totals {
+    prepared_users: u64,
+    /// Users whom Roost serves already, or who have no Maildir, mdbox or sdbox.
+    skipped_users: u64,
+    failed_users: u64,
+    messages: u64,
+    /// The messages that no earlier run had read.
+    read_messages: u64,
+    read_bytes: u64,
+}
+
+struct Preparation<'a> {
+    config: &'a Config,
+    storage: StorageOptions,
+    bytes_per_second: f64,
+    /// No message is read before this time.
+    next_read: Instant,
+    display: ProgressDisplay,
+    totals: Totals,
+}
+
+pub(crate) fn run(args: &AdoptArgs, globals: &Globals) -> Result<Exit, AdminError> {
+    let config = load_config(&globals.config_file())
+        .map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
+    let (auth, storage) =
+        become_node(&config).map_err(|error| AdminError::new(ErrorKind::Config, format!("{error:#}")))?;
+
+    let runtime = tokio::runtime::Runtime::new()?;
+    let users = if args.all {
+        let listed = runtime.block_on(auth.users()).map_err(AdminError::try_again)?;
+        listed.into_iter().map(|listed| listed.user.to_string()).collect()
+    } else {
+        vec![args.user().to_owned()]
+    };
+
+    let mut preparation = Preparation {
+        config: &config,
+        storage,
+        bytes_per_second: f64::from(args.rate.get()) * f64::from(1 << 20),
+        next_read: time::now(),
+        display: ProgressDisplay::default(),
+        totals: Totals::default(),
+    };
+    for (done, user) in users.iter().enumerate() {
+        let label = format!("{user} ({} of {})", done + 1, users.len());
+        let prepared = match runtime.block_on(auth.lookup(user)) {
+            Ok(Some(record)) => preparation.prepare(&record, &label),
+            Ok(None) if !args.all => return Err(AdminError::no_user(user)),
+            Ok(None) => Ok(()),
+            Err(why) => Err(why.into()),
+        };
+
+        if let Err(error) = prepared {
+            preparation.totals.failed_users += 1;
+            preparation.display.clear();
+            eprint_line(format!("{user}: {error:#}").replace(char::is_control, " "));
+        }
+    }
+
+    preparation.display.clear();
+    summarize(&preparation.totals, globals)
+}
+
+/// Reads the files that only root may read, and then drops root.
+fn become_node(config: &Config) -> Result<(Authenticator, StorageOptions)> {
+    let keys = Arc::new(KeyFiles::copy(config));
+    let encoding = storage_options::encoding(config, &keys)?;
+    let run_as = privileges::run_as(config.node.run_as.as_deref())?;
+    if owners::first_valid_uid(config).is_some() {
+        sockets::create_directory(&config.mail.root, run_as)?;
+    }
+
+    privileges::start_passwd_reader(config)?;
+    privileges::become_node(config, run_as, || Ok(()))?;
+    let storage =
+        StorageOptions { encoding, name_escape: storage_options::name_escape(config), ..Default::default() };
+    Ok((databases::open_for_lookups(config, &keys)?, storage))
+}
+
+fn summarize(totals: &Totals, globals: &Globals) -> Result<Exit, AdminError> {
+    let Totals { prepared_users, skipped_users, failed_users, messages, read_messages, .. } = *totals;
+    if globals.json {
+        print_line(format_args!("{:#}", serde_json::json!(totals)));
+    } else {
+        print_line(format_args!(
+            "prepared {prepared_users} users with {messages} messages, of which {read_messages} had to be read; \
+             {skipped_users} users are served already or have no store to prepare"
+        ));
+    }
+
+    if failed_users > 0 {
+        return Err(AdminError::try_again(format!("{failed_users} users are not fully prepared")));
+    }
+    if prepared_users == 0 {
+        return Err(AdminError::new(ErrorKind::NoUser, "there was nothing to prepare"));
+    }
+    Ok(Exit::Ok)
+}
+
+impl Preparation<'_> {
+    fn prepare(&mut self, record: &UserRecord, label: &str) -> Result<()> {
+        let mail = &self.config.mail;
+        let user = record.user.as_str();
+        let place = Homes::new(mail.root.clone(), mail.account_dir.clone()).location(record)?;
+        let configured = place.configured_store(mail.location.as_ref(), user)?;
+        let fs =
+            with_side_files(self.fs_of(record)?, &place, mail.location.as_ref(), user, configured.as_ref());
+        let fs = fs.map_err(|error| anyhow::anyhow!(error.message))?;
+
+        let found = match &configured {
+            Some(configured) => configured.find(&*fs)?,
+            None => dovecot::stores_in(&*fs, &place.home)?.into_iter().next(),
+        };
+        let Some(at) = found.filter(|at| !is_served(&*fs, &place, at)) else {
+            self.totals.skipped_users += 1;
+            return Ok(());
+        };
+
+        let attachments = mail.attachment_dir.as_ref().and_then(|path| path.expand(&place.home, user));
+        let home = Home::recognise(&*fs, &place.home)?.with_storage(self.storage.clone());
+        let file = PreparedFile::new(Arc::new(DiskFs::new()), &mail.root, account_id(&record.account));
+        self.read_store(&StoreReader::new(fs, &home, Location { attachments, ..at }), &file, label)?;
+        self.totals.prepared_users += 1;
+        Ok(())
+    }
+
+    fn fs_of(&self, record: &UserRecord) -> Result<Arc<dyn Fs>> {
+        let fs = Arc::new(DiskFs::new());
+        let Some(first) = owners::first_valid_uid(self.config) else { return Ok(fs) };
+        let identity =
+            owners::identity_in(&record.extra, first, nix::unistd::geteuid().as_raw())?.map(Arc::new);
+        Ok(Arc::new(IdentityFs::new(fs, move || Ok(identity.clone()))))
+    }
+
+    /// Goes on after a message that cannot be read, and returns the first such error.
+    fn read_store(&mut self, reader: &StoreReader<'_>, file: &PreparedFile, label: &str) -> Result<()> {
+        let messages = reader.list()?;
+        let mut prepared = file.read();
+        let mut failure = Ok(());
+        let mut saved_at = time::now();
+        let mut shown_at = saved_at;
+
+        for (done, message) in (1..).zip(&messages) {
+            match reader.measure(message, &mut prepared) {
+                Ok(read) => self.count(read),
+                // The other server has just moved or expunged it.
+                Err(error) if error.is_not_found() => {}
+                Err(error) => failure = failure.and(Err(error)),
+            }
+
+            let now = time::now();
+            if now >= shown_at + SHOW_EVERY {
+                let total = Some(messages.len() as u64);
+                self.display
+                    .show(&Progress { done, total, unit: "messages".into(), label: label.into() }, now);
+                shown_at = now;
+            }
+            if now >= saved_at + SAVE_EVERY {
+                file.write(&prepared)?;
+                saved_at = now;
+            }
+        }
+
+        if !prepared.is_empty() {
+            file.write(&prepared)?;
+        }
+        failure.context("a message cannot be read")
+    }
+
+    /// Counts a message, and keeps to the rate.
+    fn count(&mut self, read_bytes: Option<u64>) {
+        self.totals.messages += 1;
+        let Some(bytes) = read_bytes else { return };
+        self.totals.read_messages += 1;
+        self.totals.read_bytes += bytes;
+
+        let now = time::now();
+        let cost = Duration::from_secs_f64(bytes.max(MESSAGE_BYTES_MIN) as f64 / self.bytes_per_second);
+        // A sleep lasts longer than asked for, and the next reads make up for that.
+        self.next_read = self.next_read.max(now.checked_sub(SHOW_EVERY).unwrap_or(now)) + cost;
+        std::thread::sleep(self.next_read.saturating_duration_since(now));
+    }
+}
+
+/// If users share a home, each has its journal in its store.
+fn is_served(fs: &dyn Fs, place: &AccountLocation, at: &Location) -> bool {
+    [&place.home, &at.root].into_iter().any(|home| fs.exists(&Home::journal_in(home)).unwrap_or(false))
+}

@@ -68,6 +68,9 @@ pub fn relocation(binary: &Path) -> Result<()> {
         node.json("account relocate -A")?;
         ensure!(!former.exists(), "the home has not moved");
         ensure!(node.json(&all_mail)? == before, "the mail has changed");
+
+        // A node doubts its clock if it was stopped more than a day ago, as this tree's was.
+        node.json("purge -A --trust-clock")?;
         eventually("all is well", || node.json("check")).map(drop)
     })
 }

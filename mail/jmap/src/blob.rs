@@ -75,8 +75,9 @@ impl Account {
             }
 
             let Some(id) = base.strip_prefix('M').and_then(email_id) else { return Ok(None) };
-            let source = self
-                .with_index(move |_, scope, index| Ok(index.email(id).and_then(|email| email.source(scope))));
+            let source = self.with_index(move |_, scope, index| {
+                Ok(index.emails.email(id).and_then(|email| email.source(scope)))
+            });
             let Some((mailbox, message)) = source.await? else { return Ok(None) };
             self.blocking(Work::Read(message.wire_size), move |host| {
                 match read_message(&host.reader()?, mailbox, &message) {

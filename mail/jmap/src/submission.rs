@@ -138,7 +138,7 @@ impl Account {
         let no_email = || Error::invalid_property("emailId", "there is no such Email");
         let id = email_id(&self.resolve(&required::<String>(new, "emailId")?)).ok_or_else(no_email)?;
         let thread = self
-            .with_index(move |_, _, index| Ok(index.email(id).map(|email| email.thread)))
+            .with_index(move |_, _, index| Ok(index.emails.email(id).map(|email| email.thread)))
             .await?
             .ok_or_else(no_email)?;
         let wire = self.download(&message_blob(id)).await?.ok_or_else(no_email)?;

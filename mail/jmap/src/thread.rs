@@ -1,11 +1,13 @@
 //! Thread (RFC 8621 §3).
 
+use std::collections::BTreeSet;
+
 use account::snapshot::change_log::{Effect, Row, Subject};
 use foldhash::HashMap;
 use model::MessageId;
 use serde_json::{Value, json};
 
-use crate::index::{Index, ThreadId};
+use crate::index::{Index, Order, ThreadId};
 use crate::standard::get::{GetArguments, check_count};
 use crate::state::{Changed, ChangesArguments, Knowledge, cannot_calculate};
 use crate::{Account, Result};
@@ -15,12 +17,17 @@ impl Account {
         let ids = arguments.ids(self)?;
         self.with_index(move |_, scope, index| {
             let all = || {
-                check_count(index.threads().len())
-                    .map(|()| index.threads().map(|id| id.to_string()).collect())
+                check_count(index.emails.counts(None).threads)?;
+                let emails = index.emails.by_date(None, Order::OldestFirst);
+                let threads: BTreeSet<String> = emails.map(|(_, email)| email.thread.to_string()).collect();
+                Result::Ok(Vec::from_iter(threads))
             };
             arguments.respond(&["id", "emailIds"], scope.state(), ids.map_or_else(all, Ok)?, |id| {
-                let mut members: Vec<_> =
-                    index.members(ThreadId::parse(id)?).map(|(id, email)| (email.received(), id)).collect();
+                let mut members: Vec<_> = index
+                    .emails
+                    .members(ThreadId::parse(id)?)
+                    .map(|(id, email)| (email.received(), id))
+                    .collect();
                 members.sort_unstable();
                 let ids: Vec<String> = members.iter().map(|(_, id)| id.to_string()).collect();
                 (!ids.is_empty()).then(|| json!({ "id": id, "emailIds": ids }))
@@ -77,6 +84,6 @@ impl Changed for Threads<'_> {
     }
 
     fn count_now(&self, thread: ThreadId) -> i64 {
-        self.index.members(thread).map(|(_, email)| email.placements.len() as i64).sum()
+        self.index.emails.members(thread).map(|(_, email)| email.placements.len() as i64).sum()
     }
 }

@@ -15,7 +15,7 @@ use super::body::{Body, BodyArguments, Roles, parse_message};
 use super::budget::{Budget, Caller};
 use super::header::{HeaderProperty, all_fields, lossy};
 use crate::blob::{message_blob, read_message};
-use crate::index::Email;
+use crate::index::{Email, Order};
 use crate::standard::get::{Found, GetArguments, check_count, distinct_properties};
 use crate::standard::{email_id, object, set_of, utc_date};
 use crate::{Account, Error, Host, Object, Result, Work};
@@ -254,12 +254,13 @@ impl Account {
     pub(super) async fn select(&self, ids: Option<Vec<String>>) -> Result<Selection> {
         self.with_index(move |_, scope, index| {
             let all = || {
-                check_count(index.len())
-                    .map(|()| index.by_date().iter().map(|(_, id)| id.to_string()).collect())
+                check_count(index.len()).map(|()| {
+                    index.emails.by_date(None, Order::OldestFirst).map(|(id, _)| id.to_string()).collect()
+                })
             };
             let ids: Vec<String> = ids.map_or_else(all, Ok)?;
             let locate = |id: MessageId| {
-                let email = index.email(id)?.clone();
+                let email = index.emails.email(id)?;
                 let (mailbox, message) = email.source(scope)?;
                 Some(Located { id, email, mailbox, message })
             };

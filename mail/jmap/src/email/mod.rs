@@ -76,6 +76,6 @@ impl Changed for Emails<'_> {
     }
 
     fn count_now(&self, id: MessageId) -> i64 {
-        self.0.email(id).map_or(0, |email| email.placements.len() as i64)
+        self.0.emails.email(id).map_or(0, |email| email.placements.len() as i64)
     }
 }

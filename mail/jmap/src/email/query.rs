@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::filter::EmailCondition;
 use super::search::Search;
 use super::sort::Sort;
-use crate::index::{Email, Index, ThreadId};
+use crate::index::{EmailList, Index, Order, ThreadId};
 use crate::scope::Scope;
 use crate::standard::email_id;
 use crate::standard::filter::Filter;
@@ -41,19 +41,13 @@ struct EmailQuery {
     collapses_threads: bool,
 }
 
-type Emails<'a> = Box<dyn Iterator<Item = (MessageId, &'a Email)> + 'a>;
-
 impl EmailQuery {
-    fn results<'a>(&'a self, host: &dyn Host, scope: &Scope, index: &'a Index) -> Result<Emails<'a>> {
-        let by_date = match self.search.filter.required_mailbox() {
-            Some(mailbox) => index.contents(mailbox).map(|contents| &contents.by_date),
-            None => Some(index.by_date()),
-        };
-        let candidates = by_date.into_iter().flatten().filter_map(|(_, id)| Some((*id, index.email(*id)?)));
-        let matches = candidates.filter(|(id, email)| self.search.matches(index, *id, email));
+    fn results<'a>(&'a self, host: &dyn Host, scope: &Scope, index: &'a Index) -> Result<EmailList<'a>> {
+        let order = if self.sort.are_ties_ascending() { Order::OldestFirst } else { Order::NewestFirst };
+        let candidates = index.emails.by_date(self.search.filter.required_mailbox(), order);
 
-        let mut results: Emails<'a> =
-            if self.sort.are_ties_ascending() { Box::new(matches) } else { Box::new(matches.rev()) };
+        let mut results: EmailList<'a> =
+            Box::new(candidates.filter(|(id, email)| self.search.matches(index, *id, email)));
         if !self.sort.is_by_date() {
             results = Box::new(self.sort.sort(host, scope, index, &results.collect::<Vec<_>>())?.into_iter());
         }
@@ -66,14 +60,14 @@ impl EmailQuery {
 
     /// The number of results, if the index has it.
     fn known_total(&self, index: &Index) -> Option<usize> {
-        match self.search.filter.required() {
-            [] => Some(if self.collapses_threads { index.threads().len() } else { index.len() }),
+        let counts = match self.search.filter.required() {
+            [] => index.emails.counts(None),
             [Filter::Condition(EmailCondition::InMailbox(Some(mailbox)))] => {
-                let contents = index.contents(*mailbox)?;
-                Some(if self.collapses_threads { contents.threads.len() } else { contents.by_date.len() })
+                index.emails.counts(Some(*mailbox))
             }
-            _ => None,
-        }
+            _ => return None,
+        };
+        Some(if self.collapses_threads { counts.threads } else { counts.emails })
     }
 
     fn uses_keywords(&self) -> bool {
@@ -96,7 +90,7 @@ impl EmailQuery {
         index: &Index,
         mut rows: Vec<Row>,
         knowledge: Knowledge,
-        results: Emails<'_>,
+        results: EmailList<'_>,
     ) -> Result<Splice> {
         if knowledge == Knowledge::Exact && !self.uses_keywords() {
             rows.retain(|row| row.effect != Effect::Touched);
@@ -106,13 +100,15 @@ impl EmailQuery {
         if self.uses_threads() {
             check_threads_known(index, &rows, knowledge)?;
             let threads: HashSet<ThreadId> = deltas.keys().filter_map(|id| index.thread_of(*id)).collect();
-            changed.extend(threads.into_iter().flat_map(|thread| index.members(thread)).map(|(id, _)| id));
+            changed.extend(
+                threads.into_iter().flat_map(|thread| index.emails.members(thread)).map(|(id, _)| id),
+            );
         }
 
         // The search for positions ends with the last changed result.
         let matching = changed
             .iter()
-            .filter_map(|id| index.email(*id).filter(|email| self.search.matches(index, *id, email)));
+            .filter_map(|id| index.emails.email(*id).filter(|email| self.search.matches(index, *id, email)));
         let count = if self.collapses_threads {
             matching.map(|email| email.thread).collect::<HashSet<_>>().len()
         } else {
@@ -121,7 +117,7 @@ impl EmailQuery {
         let added = results.enumerate().filter(|(_, (id, _))| changed.contains(id)).take(count);
 
         let may_know = |id: &&MessageId| {
-            let count_now = index.email(**id).map_or(0, |email| email.placements.len() as i64);
+            let count_now = index.emails.email(**id).map_or(0, |email| email.placements.len() as i64);
             knowledge == Knowledge::AtLeast || count_now > deltas.get(*id).copied().unwrap_or(0)
         };
         Ok(Splice {

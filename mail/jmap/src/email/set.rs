@@ -158,7 +158,7 @@ impl Account {
         }
 
         let found = self.with_index(move |_, scope, index| {
-            let emails = ids.into_iter().filter_map(|id| Some((id, index.email(id)?.clone())));
+            let emails = ids.into_iter().filter_map(|id| Some((id, index.emails.email(id)?)));
             Ok((std::sync::Arc::clone(&scope.whole), emails.collect()))
         });
         let (snapshot, emails) = found.await?;

@@ -98,13 +98,13 @@ impl Sort {
     }
 
     /// Sorts Emails that are in the order of ties. Blocking.
-    pub(super) fn sort<'a>(
+    pub(super) fn sort(
         &self,
         host: &dyn Host,
         scope: &Scope,
         index: &Index,
-        emails: &[(MessageId, &'a Email)],
-    ) -> Result<Vec<(MessageId, &'a Email)>> {
+        emails: &[(MessageId, Email)],
+    ) -> Result<Vec<(MessageId, Email)>> {
         let mut by_mailbox: BTreeMap<MailboxId, Vec<(model::Uid, usize)>> = BTreeMap::new();
         for (position, (_, email)) in emails.iter().enumerate() {
             let first = &email.placements[0];
@@ -124,7 +124,7 @@ impl Sort {
                     positions.into_iter().zip(reader.headers(host.now(), mailbox, &messages, self.fields()))
                 {
                     let header = unless_gone(header)?.unwrap_or_default();
-                    sorted.push((self.values(index, emails[position].1, &header), position));
+                    sorted.push((self.values(index, &emails[position].1, &header), position));
                 }
             }
         }
@@ -132,7 +132,7 @@ impl Sort {
         sorted.sort_unstable_by(|one, other| {
             Comparator::compare(&self.comparators, &one.0, &other.0).then(one.1.cmp(&other.1))
         });
-        Ok(sorted.into_iter().map(|(_, position)| emails[position]).collect())
+        Ok(sorted.into_iter().map(|(_, position)| emails[position].clone()).collect())
     }
 
     fn values(&self, index: &Index, email: &Email, header: &[u8]) -> Vec<SortValue> {

@@ -33,7 +33,7 @@ impl ThreadKeyword {
     }
 
     pub(super) fn holds(&self, index: &Index, thread: ThreadId) -> bool {
-        self.answer(thread, index.members(thread).map(|(_, member)| member.has(&self.flag)))
+        self.answer(thread, index.emails.members(thread).map(|(_, member)| member.has(&self.flag)))
     }
 
     /// `members` says of each Email whether it has the keyword.

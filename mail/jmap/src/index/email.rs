@@ -9,7 +9,7 @@ use model::{Flag, Keyword, MailboxId, SystemFlag, SystemFlags, Uid};
 use super::ThreadId;
 use crate::scope::Scope;
 
-#[derive(Clone)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Email {
     pub(crate) thread: ThreadId,
     pub(crate) size: u64,
@@ -18,13 +18,13 @@ pub(crate) struct Email {
 }
 
 /// One entry of an Email.
-#[derive(Clone)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Placement {
     pub(crate) mailbox: MailboxId,
     pub(crate) uid: Uid,
-    received: i64,
-    flags: SystemFlags,
-    keywords: Option<Arc<[Keyword]>>,
+    pub(super) received: i64,
+    pub(super) flags: SystemFlags,
+    pub(super) keywords: Option<Arc<[Keyword]>>,
 }
 
 impl Placement {

@@ -9,6 +9,7 @@ use foldhash::{HashMap, HashSet};
 use model::{MailboxId, MessageId};
 use parking_lot::Mutex;
 
+use super::checked_file;
 use crate::scope::Scope;
 use crate::{Files, Host, Result};
 
@@ -16,8 +17,10 @@ const ALL_FILE: &str = "threads";
 /// Has the pairs that the other file lacks, so that a new message costs a small write.
 const RECENT_FILE: &str = "threads-recent";
 const RECENT_MAX: usize = 1024;
-const FILE_BYTES_MAX: usize = 1 << 30;
 const PAIR_BYTES: usize = 32;
+
+/// A message id and its thread id. A file is a series of these.
+type Pair = [u8; PAIR_BYTES];
 
 /// The indexes of the account's user and of its guests share one table.
 #[derive(Default)]
@@ -25,9 +28,9 @@ pub(crate) struct ThreadTable(Mutex<Pairs>);
 
 #[derive(Default)]
 struct Pairs {
-    known: HashMap<MessageId, ThreadId>,
-    /// The messages that [`ALL_FILE`] lacks.
-    recent: Vec<MessageId>,
+    /// The pairs of [`ALL_FILE`], in ascending order.
+    all: Vec<u8>,
+    recent: HashMap<MessageId, ThreadId>,
     /// How many of `recent` are in [`RECENT_FILE`].
     saved: usize,
 }
@@ -35,14 +38,20 @@ struct Pairs {
 impl ThreadTable {
     pub(super) fn load(&self, files: &Files) {
         let mut pairs = self.0.lock();
-        let recent = read_pairs(files, RECENT_FILE);
-        let ids: Vec<MessageId> = recent.iter().map(|(id, _)| *id).collect();
-        let known = read_pairs(files, ALL_FILE).into_iter().chain(recent).collect();
-        *pairs = Pairs { known, saved: ids.len(), recent: ids };
+        let recent = checked_file::read(files, RECENT_FILE).unwrap_or_default();
+        let recent: HashMap<MessageId, ThreadId> = recent.as_chunks().0.iter().map(split).collect();
+
+        let mut all = checked_file::read(files, ALL_FILE).unwrap_or_default();
+        // Release 0.3.0 wrote them in any order.
+        all.as_chunks_mut::<PAIR_BYTES>().0.sort_unstable();
+        *pairs = Pairs { all, saved: recent.len(), recent };
     }
 
     pub(super) fn get(&self, id: MessageId) -> Option<ThreadId> {
-        self.0.lock().known.get(&id).copied()
+        let pairs = self.0.lock();
+        let all: &[Pair] = pairs.all.as_chunks().0;
+        let found = all.binary_search_by_key(id.as_bytes(), |pair| *split(pair).0.as_bytes());
+        found.ok().map(|at| split(&all[at]).1).or_else(|| pairs.recent.get(&id).copied())
     }
 
     /// The thread of each message. Reads the headers of those whose thread is unknown. A damaged message stays unknown.
@@ -70,7 +79,7 @@ impl ThreadTable {
                 Err(ReadError::Gone | ReadError::Failed(_)) => continue,
             };
             threads[at] = Some(thread);
-            self.0.lock().add(id, thread);
+            self.0.lock().recent.insert(id, thread);
         }
         Ok(threads)
     }
@@ -82,12 +91,6 @@ impl ThreadTable {
 }
 
 impl Pairs {
-    fn add(&mut self, id: MessageId, thread: ThreadId) {
-        if self.known.insert(id, thread).is_none() {
-            self.recent.push(id);
-        }
-    }
-
     fn save(&mut self, files: &Files, scope: &Scope) {
         if self.saved == self.recent.len() {
             return;
@@ -101,39 +104,22 @@ impl Pairs {
             let stored = scope.whole.mailboxes.views().flat_map(|(_, view)| view.scan());
             let needed: HashSet<MessageId> = stored.map(|message| message.message).chain(logged).collect();
 
-            self.known.retain(|id, _| needed.contains(id));
-            self.write(files, ALL_FILE, self.known.keys());
-            self.recent = Vec::new();
+            let known = self.all.as_chunks().0.iter().map(split).chain(std::mem::take(&mut self.recent));
+            self.all = sorted_bytes(known.filter(|(id, _)| needed.contains(id)));
+            checked_file::write(files, ALL_FILE, &self.all);
         }
-        self.write(files, RECENT_FILE, self.recent.iter());
+        checked_file::write(files, RECENT_FILE, &sorted_bytes(self.recent.clone().into_iter()));
         self.saved = self.recent.len();
-    }
-
-    /// A file is a series of message ids and thread ids, and then their BLAKE3 hash.
-    fn write<'a>(&self, files: &Files, name: &str, ids: impl Iterator<Item = &'a MessageId>) {
-        let mut content: Vec<u8> =
-            ids.filter_map(|id| Some([*id.as_bytes(), self.known.get(id)?.0])).flatten().flatten().collect();
-        content.extend(blake3::hash(&content).as_bytes());
-
-        let path = files.directory.join(name);
-        let sealed = files.create_directory().and_then(|()| files.encoding.seal(&path, &content));
-        if let Err(error) =
-            sealed.and_then(|sealed| nfs_compat::publish::replace_unsynced(&*files.fs, &path, &sealed))
-        {
-            tracing::warn!(%error, "cannot save thread ids; the next owner derives them again");
-        }
     }
 }
 
-/// Returns nothing if the file is missing or damaged.
-fn read_pairs(files: &Files, name: &str) -> Vec<(MessageId, ThreadId)> {
-    let content = files.read(name, FILE_BYTES_MAX).ok().flatten().unwrap_or_default();
-    let pairs = content
-        .split_last_chunk::<{ blake3::OUT_LEN }>()
-        .filter(|(pairs, hash)| blake3::hash(pairs) == **hash);
-    let pair = |bytes: &[u8]| {
-        let (message, thread) = bytes.split_first_chunk()?;
-        Some((MessageId::from_bytes(*message), ThreadId(thread.try_into().ok()?)))
-    };
-    pairs.map(|(pairs, _)| pairs.chunks_exact(PAIR_BYTES).filter_map(pair).collect()).unwrap_or_default()
+fn split(pair: &Pair) -> (MessageId, ThreadId) {
+    let halves = pair.as_chunks().0;
+    (MessageId::from_bytes(halves[0]), ThreadId(halves[1]))
+}
+
+fn sorted_bytes(pairs: impl Iterator<Item = (MessageId, ThreadId)>) -> Vec<u8> {
+    let mut pairs: Vec<_> = pairs.map(|(id, thread)| [*id.as_bytes(), thread.0]).collect();
+    pairs.sort_unstable();
+    pairs.into_flattened().into_flattened()
 }

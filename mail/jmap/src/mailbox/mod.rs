@@ -9,7 +9,7 @@ use model::rights::Right;
 use model::{MailboxId, SpecialUse};
 use serde_json::{Value, json};
 
-use crate::index::{Contents, Index};
+use crate::index::{Email, Index};
 use crate::scope::Scope;
 use crate::standard::get::GetArguments;
 use crate::standard::mailbox_id;
@@ -92,7 +92,7 @@ fn is_subscribed(scope: &Scope, node: &TreeNode) -> bool {
 
 fn describe(scope: &Scope, index: &Index, id: MailboxId) -> Option<Value> {
     let node = scope.node(id)?;
-    let count = |of: fn(&Contents) -> usize| index.contents(id).map_or(0, of);
+    let counts = index.emails.counts(Some(id));
     let has = |rights: &[Right]| scope.require(id, rights).is_ok();
     let may_use = |rights: &[Right]| node.exists && has(rights);
     let may_remove = has(&[Right::Delete]) && !node.name.is_inbox();
@@ -104,10 +104,10 @@ fn describe(scope: &Scope, index: &Index, id: MailboxId) -> Option<Value> {
         "role": role_of(scope, node),
         "sortOrder": node.sort_order,
         "isSubscribed": is_subscribed(scope, node),
-        "totalEmails": count(|contents| contents.by_date.len()),
-        "unreadEmails": count(|contents| contents.unread),
-        "totalThreads": count(|contents| contents.threads.len()),
-        "unreadThreads": count(|contents| contents.unread_threads.len()),
+        "totalEmails": counts.emails,
+        "unreadEmails": counts.unread_emails,
+        "totalThreads": counts.threads,
+        "unreadThreads": counts.unread_threads,
         "myRights": {
             "mayReadItems": may_use(&[Right::Read]),
             "mayAddItems": may_use(&[Right::Insert]),
@@ -135,7 +135,8 @@ impl Changed for Mailboxes<'_> {
             Subject::Mailbox(id) => vec![(id, row.effect.delta())],
             // One entry's flags can make the Email unread in all its mailboxes.
             Subject::Message { id, mailbox } => {
-                let others = self.index.email(id).into_iter().flat_map(|email| email.mailboxes());
+                let email = self.index.emails.email(id);
+                let others = email.iter().flat_map(Email::mailboxes);
                 others.filter(|other| Some(*other) != mailbox).chain(mailbox).map(|id| (id, 0)).collect()
             }
         }

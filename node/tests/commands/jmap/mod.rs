@@ -11,6 +11,7 @@ mod proxy;
 mod push;
 mod reading;
 mod roaming;
+mod saved_index;
 mod sending;
 mod sharing;
 mod storage;

@@ -9,7 +9,9 @@ use model::ownership::OwnerNode;
 
 use crate::exchange::CatalogAgreement;
 use crate::host::{GenerationId, Host};
+use crate::peer::stream_summary::StreamSummary;
 use crate::replicator::{PeerSite, Replicator};
+use crate::status::SiteStatus;
 use crate::time;
 
 /// A node with more accounts than this does not look at all of them for each verdict.
@@ -25,6 +27,8 @@ pub struct StrandedAccount {
 
 #[derive(Debug, Default)]
 pub struct PeerEvidence {
+    /// Of the accounts that are behind, it lists only those whose last attempt has failed.
+    pub link: SiteStatus,
     pub catalog: CatalogAgreement,
     /// Accounts that the peer has not acknowledged since it could last have lost data, apart from those below.
     pub unconfirmed: usize,
@@ -42,16 +46,18 @@ pub struct PeerEvidence {
 }
 
 impl Replicator {
-    /// The evidence for each peer, in the order of [`Self::status`].
     pub fn evidence(&self) -> impl Iterator<Item = PeerEvidence> {
         self.peers.iter().map(|peer| {
             let now_ms = self.now_ms();
             let skew_ms =
                 peer.clock.unix_ms(now_ms).map_or(0, |theirs| theirs.abs_diff(time::unix_us() / 1000));
-            let is_returning_changes =
-                peer.all_streams().iter().any(|stream| stream.awaits_lost_changes(self.slot));
+
+            // The scan's progress is read first, so that the streams of the accounts that it counts have started.
+            let looked = self.catch_up_status(peer);
+            let StreamSummary { lag_seconds, failing, is_returning_changes } = peer.stream_summary(self.slot);
 
             PeerEvidence {
+                link: SiteStatus { looked, lag_seconds, behind: failing, ..peer.link_status() },
                 catalog: self.catalog_agreement(peer),
                 is_returning_changes,
                 guarded: peer.peer_metrics.guarded.get(),

@@ -156,6 +156,8 @@ pub struct PeerSite {
     /// The lag in whole days at the last measurement.
     pub(crate) lag_days: AtomicU64,
     pub(crate) streams: Mutex<HashMap<AccountId, Arc<ReplicationStream>>>,
+    /// The last summary, if there were many streams.
+    pub(crate) measured_streams: Mutex<Option<crate::peer::stream_summary::StreamSummary>>,
     pub(crate) peer_metrics: PeerMetrics,
     pub(crate) guards: GuardedAccounts,
     pub(crate) scrub: ScrubSchedule,
@@ -268,6 +270,7 @@ impl Replicator {
             was_called: AtomicBool::new(false),
             is_unscanned: AtomicBool::new(false),
             unsettled: Mutex::default(),
+            measured_streams: Mutex::default(),
             paused: AtomicBool::new(paused),
             mode: site.mode,
             policy: PeerPolicy::new(slot, site),

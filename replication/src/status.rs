@@ -4,7 +4,7 @@ use model::VersionVector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::replicator::Replicator;
+use super::replicator::{PeerSite, Replicator};
 use super::send::stream::AccountLag;
 use crate::{CatchUp, time};
 
@@ -107,6 +107,23 @@ pub struct AccountStatus {
     pub why: Option<String>,
 }
 
+impl AccountStatus {
+    pub(crate) fn of(user: &str, lag: AccountLag) -> Self {
+        Self {
+            user: user.to_owned(),
+            lag_seconds: seconds(lag.lag_ms),
+            changes: lag.changes,
+            level: lag.catch_up.map(|level| level.as_str().to_owned()),
+            parked: lag.is_parked,
+            why: lag.error,
+        }
+    }
+
+    pub(crate) fn most_lagging_first(&self, other: &Self) -> std::cmp::Ordering {
+        other.lag_seconds.total_cmp(&self.lag_seconds).then_with(|| self.user.cmp(&other.user))
+    }
+}
+
 impl Replicator {
     /// Each peer's name, whether it is up, and its lag in seconds. This is cheaper than [`Self::status`].
     pub fn links(&self) -> impl Iterator<Item = (&str, bool, f64)> {
@@ -127,35 +144,29 @@ impl Replicator {
             let levels = by_level(&behind);
             let seen = user.and_then(|user| streams.iter().find(|stream| stream.user == user)?.versions());
 
-            let mut behind: Vec<_> = users
-                .into_iter()
-                .zip(behind)
-                .map(|(user, behind)| AccountStatus {
-                    user: user.clone(),
-                    lag_seconds: seconds(behind.lag_ms),
-                    changes: behind.changes,
-                    level: behind.catch_up.map(|level| level.as_str().to_owned()),
-                    parked: behind.is_parked,
-                    why: behind.error,
-                })
-                .collect();
-            behind.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds).then_with(|| a.user.cmp(&b.user)));
+            let mut behind: Vec<_> =
+                users.into_iter().zip(behind).map(|(user, lag)| AccountStatus::of(user, lag)).collect();
+            behind.sort_by(AccountStatus::most_lagging_first);
 
-            let up = *peer.up.borrow();
-            SiteStatus {
-                site: peer.name.clone(),
-                slot: peer.slot.slot(),
-                up,
-                paused: peer.is_paused(),
-                trouble: (!up).then(|| peer.down_reason.lock().clone()),
-                lag_seconds: behind.first().map_or(0.0, |account| account.lag_seconds),
-                looked,
-                behind,
-                levels,
-                seen,
-            }
+            let lag_seconds = behind.first().map_or(0.0, |account| account.lag_seconds);
+            SiteStatus { lag_seconds, looked, behind, levels, seen, ..peer.link_status() }
         });
         each.collect()
+    }
+}
+
+impl PeerSite {
+    /// The fields that concern no account.
+    pub(crate) fn link_status(&self) -> SiteStatus {
+        let up = *self.up.borrow();
+        SiteStatus {
+            site: self.name.clone(),
+            slot: self.slot.slot(),
+            up,
+            paused: self.is_paused(),
+            trouble: (!up).then(|| self.down_reason.lock().clone()),
+            ..SiteStatus::default()
+        }
     }
 }
 

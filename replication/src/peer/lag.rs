@@ -32,6 +32,7 @@ impl PeerSite {
         let mut removed = self.removed.subscribe();
         loop {
             self.update_lag();
+            self.measure_streams(replicator.slot);
             replicator.prune();
 
             let pause = PAUSE_PER_STREAM * u32::try_from(self.streams.lock().len()).unwrap_or(u32::MAX);

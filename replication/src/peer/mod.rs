@@ -10,3 +10,4 @@ pub(crate) mod list;
 pub(crate) mod policy;
 mod pulse;
 pub(crate) mod restart_check;
+pub(crate) mod stream_summary;

@@ -2,7 +2,6 @@
 
 use replication::CatalogAgreement;
 use replication::evidence::PeerEvidence;
-use replication::status::SiteStatus;
 
 use super::NodeContext;
 use super::report::{LAG_S_MAX, LinkReport};
@@ -62,12 +61,13 @@ impl NodeContext {
         }
 
         let mut reports = Vec::new();
-        for (link, evidence) in self.replicator.status(None).into_iter().zip(self.replicator.evidence()) {
+        for evidence in self.replicator.evidence() {
+            let link = &evidence.link;
             #[cfg(feature = "seeded-bugs")]
             if !link.up && crate::seeded_bugs::has(crate::seeded_bugs::Bug::PeersIgnored) {
                 continue;
             }
-            findings.extend(link_findings(&link, &evidence));
+            findings.extend(link_findings(&evidence));
             if self.roster.current().is_some_and(|roster| roster.removed_by.contains(&link.site)) {
                 let site = &link.site;
                 findings.push(HealthFinding::new(
@@ -91,8 +91,8 @@ impl NodeContext {
                     && link.looked.all
                     && evidence.unconfirmed == 0
                     && evidence.catalog == CatalogAgreement::Reached,
-                site: link.site,
-                failure: link.trouble,
+                site: link.site.clone(),
+                failure: link.trouble.clone(),
                 lag_seconds: link.lag_seconds,
             });
         }
@@ -105,8 +105,8 @@ impl NodeContext {
     }
 }
 
-fn link_findings(link: &SiteStatus, evidence: &PeerEvidence) -> Vec<HealthFinding> {
-    let PeerEvidence { nameless, guarded, skew_s, .. } = *evidence;
+fn link_findings(evidence: &PeerEvidence) -> Vec<HealthFinding> {
+    let PeerEvidence { ref link, nameless, guarded, skew_s, .. } = *evidence;
     let site = &link.site;
     let mut findings = Vec::new();
     let mut add = |reason: String, next_step: &str| {

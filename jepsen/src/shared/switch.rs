@@ -2,6 +2,7 @@
 //!
 //! As behind a director, each account is used through one backend. A third machine joins as the third node.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -15,7 +16,7 @@ use testkit::roost::{create_ca, issue_certificate};
 use testkit::wait;
 
 use super::dovecot::{self, ADVISED, CONFIG, USERS};
-use super::load::{self, IMAP, LMTP, Ledger};
+use super::load::{self, AccountToken, IMAP, InboxContents, LMTP, Ledger};
 use super::tally;
 use crate::hosts::HostNumber;
 use crate::lab::{self, DISK, Guest, GuestProcess, Lab, MOUNT_POINT};
@@ -49,6 +50,34 @@ struct Switch<'a> {
     dir: &'a Path,
 }
 
+/// The running site, and how Dovecot has left the mail.
+struct Switched {
+    _nodes: Vec<GuestProcess>,
+    expunged_by_dovecot: BTreeSet<AccountToken>,
+    /// A line for each message, with its file and its token.
+    left_files: String,
+}
+
+impl Switched {
+    /// Gives the history of each message that is there although its expunge was acknowledged.
+    fn describe_returned(&self, ledger: &Ledger, readings: &[[InboxContents; 2]]) -> String {
+        let mut text = String::new();
+        for name @ (account, token) in &ledger.expunged {
+            let mut shown = readings[*account].iter().flatten().flatten();
+            let Some(message) = shown.find(|message| message.token.as_ref() == Some(token)) else { continue };
+
+            let server = if self.expunged_by_dovecot.contains(name) { "Dovecot" } else { "Roost" };
+            let places = ledger.tokens_by_uid.iter().filter(|(_, tokens)| tokens.contains(token));
+            let uids: Vec<u32> = places.map(|((_, _, uid), _)| *uid).collect();
+            let file = self.left_files.lines().find(|line| line.trim_end().ends_with(token));
+            text += &format!(
+                "{server} expunged {message:?}, seen with UIDs {uids:?}; at Dovecot's end: {file:?}\n"
+            );
+        }
+        text
+    }
+}
+
 /// Must run inside the private namespaces.
 pub fn run(options: &SwitchArgs) -> anyhow::Result<String> {
     let dir = tempfile::Builder::new().prefix("jepsen-switch-").tempdir()?;
@@ -70,14 +99,15 @@ impl Switch<'_> {
         let routes: Vec<_> = (0..ACCOUNTS).map(|account| [backends[account % 2]; 2]).collect();
 
         self.import()?;
-        let mut nodes = Ok(Vec::new());
+        let mut switched = Err(anyhow::anyhow!("the switch has not run"));
         let ledger = load::run_during(self.options.seed, &routes, |ledger| {
-            nodes = self.switch_under_load(ledger, &dovecots);
+            switched = self.switch_under_load(ledger, &dovecots);
         });
-        let _nodes = nodes?;
+        let switched = switched?;
 
-        let tally = tally::count(&ledger, &load::read(backends, ACCOUNTS));
-        ensure!(tally.anomalies() == 0, "{tally:?}");
+        let readings = load::read(backends, ACCOUNTS);
+        let tally = tally::count(&ledger, &readings);
+        ensure!(tally.anomalies() == 0, "{tally:?}\n{}", switched.describe_returned(&ledger, &readings));
         self.roost(3, "verify -A")?;
         Ok(format!("{tally:?}\n"))
     }
@@ -146,7 +176,7 @@ impl Switch<'_> {
         &self,
         ledger: &Mutex<Ledger>,
         dovecots: &[GuestProcess],
-    ) -> anyhow::Result<Vec<GuestProcess>> {
+    ) -> anyhow::Result<Switched> {
         wait_for_work(ledger).context("with Dovecot")?;
         for (number, dovecot) in BACKENDS.into_iter().zip(dovecots) {
             // A session can outlive the master process. Nothing reaps it in a guest.
@@ -156,6 +186,9 @@ impl Switch<'_> {
             );
             self.guest(number)?.shell(&stop, TIMEOUT)?;
         }
+
+        let expunged_by_dovecot = ledger.lock().expunged.clone();
+        let left_files = self.lab.server().shell("grep -raH X-Token /srv/export/mail || true", TIMEOUT)?;
 
         let mut nodes = Vec::new();
         for number in NODES {
@@ -168,7 +201,7 @@ impl Switch<'_> {
             )?);
         }
         wait_for_work(ledger).context("with Roost")?;
-        Ok(nodes)
+        Ok(Switched { _nodes: nodes, expunged_by_dovecot, left_files })
     }
 
     fn roost(&self, number: HostNumber, arguments: &str) -> anyhow::Result<String> {

@@ -120,14 +120,24 @@ impl Lane<'_> {
         }
     }
 
-    /// Waits until every account's `dsync plan` against the peer site satisfies `is_so`.
+    /// Waits until every account's `dsync plan` against each peer site satisfies `is_so`.
     fn wait_for_plans(
         &self,
         host: HostNumber,
         timeout: Duration,
         is_so: impl Fn(&Value) -> bool,
     ) -> anyhow::Result<()> {
-        let other = if self.site.name(host).starts_with('a') { "b" } else { "a" };
+        let peers = self.site.peer_sites(host);
+        peers.iter().try_for_each(|other| self.wait_for_plans_with(host, other, timeout, &is_so))
+    }
+
+    fn wait_for_plans_with(
+        &self,
+        host: HostNumber,
+        other: &str,
+        timeout: Duration,
+        is_so: impl Fn(&Value) -> bool,
+    ) -> anyhow::Result<()> {
         let mut left: Vec<usize> = (0..self.site.accounts()).collect();
         let mut last = None;
         let level = wait::until(timeout, || {

@@ -34,7 +34,7 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// Partitions the two sites. Both keep serving and must converge afterwards.
+    /// Partitions all sites, or two of three. They keep serving and must converge afterwards.
     pub(super) fn partition_sites(&mut self) -> anyhow::Result<()> {
         let mut deaf = if self.rng.once_in(3) { Some(self.random_host()) } else { None };
         let mut flaps = if self.rng.once_in(3) { self.rng.between(2, 15) } else { 1 };
@@ -45,13 +45,19 @@ impl Lane<'_> {
         if let Some(seconds) = site.partition_seconds {
             (deaf, flaps, low, high) = (None, 1, seconds, seconds);
         }
+        // The third site keeps its links, and relays.
+        let spared =
+            (site.site_count() > 2 && deaf.is_none() && self.rng.once_in(2)).then(|| self.random_host());
         let unheard = |from: HostNumber, to: HostNumber| {
-            !site.same_site(from, to) && deaf.is_none_or(|deaf| site.same_site(deaf, to))
+            !site.same_site(from, to)
+                && deaf.is_none_or(|deaf| site.same_site(deaf, to))
+                && spared.is_none_or(|spared| !site.same_site(spared, from) && !site.same_site(spared, to))
         };
-        let kind = deaf.map_or_else(
+        let mut kind = deaf.map_or_else(
             || "apart: both ways".to_owned(),
             |deaf| format!("apart: the site of {} is deaf", site.name(deaf)),
         );
+        kind.extend(spared.map(|spared| format!(", except for the site of {}", site.name(spared))));
         site.fault(&kind, &[], Begins);
         for _ in 0..flaps {
             site.network.change(|from, to, link| link.cut = unheard(from, to))?;

@@ -1,4 +1,4 @@
-//! Checks at the end of a two-site run that each account has converged, including state that clients cannot
+//! Checks at the end of a run with several sites that each account has converged, including state that clients cannot
 //! see (I7).
 
 use std::time::{Duration, Instant};

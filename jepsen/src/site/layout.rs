@@ -21,7 +21,7 @@ pub(super) const HTTP: u16 = 8080;
 pub(super) const PEER: u16 = 7001;
 
 /// Returns the name of a site: `a` for 0 and `b` for 1.
-fn letter(site: HostNumber) -> char {
+pub(super) fn letter(site: HostNumber) -> char {
     char::from(b'a' + site)
 }
 

@@ -1,10 +1,10 @@
-//! Runs one or two multi-node sites under client load and faults. Each node has its own host, and the nodes
-//! of a site share a mail root. Two sites replicate the same accounts.
+//! Runs up to three multi-node sites under client load and faults. Each node has its own host, and the nodes
+//! of a site share a mail root. The sites replicate the same accounts.
 //!
 //! After the faults are healed, a run checks that:
 //! - every node serves again and soon acknowledges deliveries (J7);
 //! - deliveries with an unknown outcome succeed when retried;
-//! - all nodes at both sites show the same mail;
+//! - all nodes at all sites show the same mail;
 //! - the whole history passes the checkers.
 //!
 //! The seed determines the actions and durations of clients and nemeses, but not the scheduling of threads
@@ -119,7 +119,7 @@ pub struct Options {
     #[arg(long, default_value_t = 3)]
     pub nodes: HostNumber,
     /// Run this many sites, with the same accounts and separate mail roots
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
     pub sites: HostNumber,
     #[arg(long, default_value_t = 6)]
     pub accounts: usize,
@@ -206,7 +206,7 @@ struct ExitAllowance {
     until: Option<Instant>,
 }
 
-/// One or two running sites.
+/// The running sites.
 pub struct Site {
     edges: Vec<Edge>,
     storage: RunStorage,
@@ -341,6 +341,16 @@ impl Site {
 
     fn site_of(&self, node: HostNumber) -> HostNumber {
         node.saturating_sub(1) / self.nodes_each
+    }
+
+    pub(crate) fn site_count(&self) -> HostNumber {
+        self.nodes().last().map_or(0, |node| self.site_of(node) + 1)
+    }
+
+    /// The names of the sites other than this node's.
+    pub(crate) fn peer_sites(&self, node: HostNumber) -> Vec<String> {
+        let others = (0..self.site_count()).filter(|site| *site != self.site_of(node));
+        others.map(|site| layout::letter(site).to_string()).collect()
     }
 
     /// Whether two nodes belong to the same site.

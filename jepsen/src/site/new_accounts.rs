@@ -1,5 +1,4 @@
-//! Creates accounts during a two-site run by using them for the first time at site a, at site b, or at both
-//! at once.
+//! Creates accounts during a run with several sites, by using them for the first time at one site or at all at once.
 //!
 //! They are numbered after the workloads' accounts. [`crate::checker::uidvalidity`] checks what their clients
 //! saw.
@@ -30,12 +29,15 @@ pub(super) fn numbers(options: &Options) -> Range<usize> {
     options.accounts..options.accounts + if options.sites > 1 { ACCOUNTS } else { 0 }
 }
 
-/// Waits until every node reaches the other site, and records that.
+/// Waits until every node reaches the other sites, and records that.
 pub(super) fn wait_linked(site: &Site) -> anyhow::Result<()> {
     let is_linked = |node| {
         let output = site.admin(node, &["replication", "status", "--json"]).unwrap_or_default();
         let status: Value = serde_json::from_str(&output).unwrap_or_default();
-        status.as_array().is_some_and(|nodes| nodes.iter().all(|node| node["sites"][0]["up"] == true))
+        let is_up = |peer: &Value| peer["up"] == true;
+        let reaches_all =
+            |node: &Value| node["sites"].as_array().is_some_and(|peers| peers.iter().all(is_up));
+        status.as_array().is_some_and(|nodes| nodes.iter().all(reaches_all))
     };
     wait::until(LINK_TIMEOUT, || site.nodes().all(is_linked).then_some(()))
         .with_context(|| format!("not every node reaches the other site within {LINK_TIMEOUT:?}"))?;
@@ -52,7 +54,8 @@ pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range
         if wait::until(pause, || over.load(Ordering::Acquire).then_some(())).is_some() {
             return all.start..account;
         }
-        let sites = [1..=1, 0..=0, 0..=1][turn % 3].clone();
+        let alone = (0..options.sites).rev().nth(turn % usize::from(options.sites + 1));
+        let sites = alone.map_or(0..options.sites, |at| at..at + 1);
         std::thread::scope(|scope| {
             for endpoints in sites.filter_map(|at| pick_node(site, at, &mut rng)) {
                 scope.spawn(move || select_inbox(site, endpoints, account));
@@ -62,11 +65,11 @@ pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range
     all
 }
 
-/// Reads the accounts at both sites after the faults are healed. Returns the liveness violations.
+/// Reads the accounts at all sites after the faults are healed. Returns the liveness violations.
 pub(super) fn read(site: &Site, options: &Options, accounts: Range<usize>) -> Vec<String> {
     let mut rng = SeedRng::new(options.seed);
     let mut wrong = Vec::from_iter(wait_linked(site).err().map(|error| format!("liveness: {error:#}")));
-    for (account, at) in accounts.flat_map(|account| [(account, 0), (account, 1)]) {
+    for (account, at) in accounts.flat_map(|account| (0..options.sites).map(move |at| (account, at))) {
         let inspect = || select_inbox(site, pick_node(site, at, &mut rng)?, account).then_some(());
         if wait::until(LINK_TIMEOUT, inspect).is_none() {
             wrong.push(format!("liveness: new account {account} cannot be read at site {at}"));

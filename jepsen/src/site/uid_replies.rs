@@ -1,4 +1,4 @@
-//! Requires APPENDUID and COPYUID from every node of both sites while the link is up (R-U2, RFC 4315 §3).
+//! Requires APPENDUID and COPYUID from every node of all sites while the link is up (R-U2, RFC 4315 §3).
 //!
 //! A site may omit them only after it has waited a second for the mailbox's home. A busy machine can cause that, so
 //! such an attempt is repeated. Every node must succeed in the end, and each UID must name the message.
@@ -28,7 +28,7 @@ pub(super) fn check(site: &Site, options: &Options, phase: &str) -> Vec<String> 
     let nodes = &site.arena.endpoints;
 
     let mut violations = Vec::new();
-    for home in [nodes.first(), nodes.last()].into_iter().flatten() {
+    for home in nodes.chunk_by(|one, next| one.site == next.site).filter_map(<[_]>::first) {
         let mailbox = format!("{phase}-faults-{}", home.site);
         let checked = repeat(|| create(home, account, &mailbox))
             .and_then(|()| nodes.iter().try_for_each(|node| repeat(|| write(node, account, &mailbox))));

@@ -36,6 +36,12 @@ fn two_sites_converge_after_a_partition_and_lose_nothing() -> anyhow::Result<()>
 }
 
 #[test]
+#[ignore = "soak: it repeats the run above"]
+fn three_sites_converge_after_partitions_and_lose_nothing() -> anyhow::Result<()> {
+    run_site(60, &["--sites", "3", "--nodes", "1", "--nemeses", "apart,kill,cut,one-way,stop"])
+}
+
+#[test]
 #[ignore = "soak: fills a large account first"]
 fn a_paged_account_loses_nothing_when_its_owner_fails() -> anyhow::Result<()> {
     run_site(60, &["--paged", "--accounts", "3", "--nemeses", "kill,bounce,kill-all,stop,cut,move"])

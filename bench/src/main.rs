@@ -89,6 +89,9 @@ struct Arguments {
     /// Abort a growth load that takes longer than this at one size
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     time_limit: u64,
+    /// Run the load `mixed-hour` for this long
+    #[arg(long, default_value_t = 60)]
+    minutes: u64,
     /// List the loads
     #[arg(long)]
     list: bool,
@@ -156,8 +159,15 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if only.starts_with(provider::NAME) {
         return provider::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages);
     }
-    if only == provider::idle::NAME {
-        return provider::idle::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
+    if only == provider::large_pair::NAME {
+        return provider::large_pair::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
+    }
+    if only == provider::mixed_hour::NAME {
+        let length = Duration::from_secs(arguments.minutes * 60);
+        return provider::mixed_hour::measure(Stores::open(&arguments.data)?.path(), length);
+    }
+    if only == life_cycle::sizes::NAME {
+        return life_cycle::sizes::measure(&Stores::open(&arguments.data)?);
     }
     if only == provider::catch_up::NAME {
         return provider::catch_up::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
@@ -193,6 +203,11 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if only == database_logins::NAME {
         return database_logins::measure(Stores::open(&arguments.data)?.path(), arguments.rounds);
     }
+    compare(arguments, only, scale)
+}
+
+/// Runs the loads of the report.
+fn compare(arguments: &Arguments, only: &str, scale: Scale) -> anyhow::Result<()> {
     let chosen: Vec<&Load> = ALL.iter().filter(|load| load.name.contains(only)).collect();
     ensure!(!chosen.is_empty(), "no load matches {only}: see --list");
 
@@ -241,8 +256,10 @@ fn list_loads(scale: Scale) {
     println!("{:<18} {}", bystanders::logins::NAME, bystanders::logins::ABOUT);
     println!("{:<18} {}", provider::NAME, provider::ABOUT);
     println!("{:<18} {}", provider::many_accounts::NAME, provider::many_accounts::ABOUT);
-    println!("{:<18} {}", provider::idle::NAME, provider::idle::ABOUT);
+    println!("{:<18} {}", provider::large_pair::NAME, provider::large_pair::ABOUT);
     println!("{:<18} {}", provider::catch_up::NAME, provider::catch_up::ABOUT);
+    println!("{:<18} {}", provider::mixed_hour::NAME, provider::mixed_hour::ABOUT);
+    println!("{:<18} {}", life_cycle::sizes::NAME, life_cycle::sizes::ABOUT);
     for axis in &growth::AXES {
         println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
     }

@@ -45,14 +45,8 @@ pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     let mut text = format!("# Roost beside Dovecot\n\n{}\n\n{}", conditions(&results.machine), METHODOLOGY);
     text.push_str("\n## Targets\n\n");
     text.push_str(&bounds(results)?);
-    text.push_str("\n[Where the time goes](missed.md) explains the missed targets.\n");
-    text.push_str(
-        "Accounts that are rarely used, as most are, have [their own table and targets](life-cycle.md).\n",
-    );
-    text.push_str(
-        "\n[A provider's day](provider.md) and [the growth loads](growth.md) compare Roost with itself at two sizes.\n",
-    );
-    text.push_str("[NFS and replication](comparisons.md) and [the cost of features](features.md) are measured separately.\n");
+    text.push_str("\n[Where Roost is slower](slower.md) explains the missed targets. Accounts that are rarely used, as most are, ");
+    text.push_str("have [their own page](accounts.md).\n");
     text.push_str("\n![Roost's share of Dovecot's time](wall.svg)\n\n![Roost's share of Dovecot's processor time](processor.svg)\n");
     for load in &results.loads {
         text.push_str(&table(load)?);
@@ -65,7 +59,8 @@ const METHODOLOGY: &str = "Both servers get the same messages and are measured i
     calls and peak memory come from a separate run. Roost's syncs include those in `state_dir`, which are also \
     listed separately: they are periodic, and no client waits for them. Dovecot is tuned as its manual advises, \
     with process reuse and hibernation. Both servers sync before they acknowledge (`mail_fsync = always`). To \
-    repeat the measurement:\n\n    cargo xtask bench\n";
+    repeat the measurement, with mailboxes of at most 200,000 messages:\n\n    \
+    cargo xtask bench --messages 200000 --rounds 3 --out docs/bench\n";
 
 /// Returns `readme` with its generated section replaced by `results`.
 pub(crate) fn update_readme(readme: &str, results: &Results) -> anyhow::Result<String> {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use jepsen::server::{Kind, Server, Setup, raise_file_limit};
 use jepsen::slow_volume::{self, SlowDirectory};
+use jepsen::workload::bystander::crowds::write_maildir;
 use jepsen::workload::bystander::deliver_and_read;
 use testkit::client::in_parallel;
 
@@ -33,12 +34,14 @@ const THINK_TIME: Duration = Duration::from_millis(100);
 const LENGTH_MIN: Duration = Duration::from_secs(6);
 const DELIVERY_CLIENTS: usize = 80;
 const CLOSED_DELIVERIES: &str = "closed-deliveries";
+const LONE_ADOPTION: &str = "lone-adoption";
+const ADOPTED_MESSAGES: usize = 10_000;
 
 pub(crate) fn measure(place: &Path, only: &str) -> Result<()> {
     raise_file_limit()?;
     let is_chosen = |name: &str| format!("{NAME}-{name}").starts_with(only);
     ensure!(
-        TROUBLES.iter().map(|trouble| trouble.name).chain([CLOSED_DELIVERIES]).any(is_chosen),
+        TROUBLES.iter().map(|trouble| trouble.name).chain([CLOSED_DELIVERIES, LONE_ADOPTION]).any(is_chosen),
         "no trouble matches {only}"
     );
 
@@ -60,6 +63,11 @@ pub(crate) fn measure(place: &Path, only: &str) -> Result<()> {
             "\nDeliveries to closed accounts a second: Dovecot {dovecot:.0}, Roost {roost:.0} ({:.2})",
             roost / dovecot
         );
+    }
+    if is_chosen(LONE_ADOPTION) {
+        let dovecot = first_login(Kind::Dovecot, place)?;
+        let roost = first_login(Kind::Roost, place)?;
+        println!("\nA first login, in call times for each message: Dovecot {dovecot:.3}, Roost {roost:.3}");
     }
     Ok(())
 }
@@ -135,4 +143,17 @@ fn closed_deliveries(kind: Kind, place: &Path) -> Result<f64> {
     let began = Instant::now();
     deliver_to_each(&server, OTHERS, 1000)?;
     Ok(OTHERS.len() as f64 / began.elapsed().as_secs_f64())
+}
+
+/// Returns the call times for each message of a foreign Maildir.
+fn first_login(kind: Kind, place: &Path) -> Result<f64> {
+    let mut server = Server::start(setup(kind, place))?;
+    write_maildir(&server, OTHERS.start, ADOPTED_MESSAGES)?;
+    slow_down(&mut server, None)?;
+    server.imap(0)?.select("INBOX")?;
+
+    let began = Instant::now();
+    let found = server.imap(OTHERS.start)?.select("INBOX")?.exists;
+    ensure!(found as usize == ADOPTED_MESSAGES, "a first login lacks mail");
+    Ok(began.elapsed().div_duration_f64(CALL_TIME) / ADOPTED_MESSAGES as f64)
 }

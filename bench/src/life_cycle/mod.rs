@@ -5,6 +5,7 @@
 //! run of their own, under `strace`.
 
 mod file_calls;
+pub(crate) mod sizes;
 pub(crate) mod uses;
 
 use std::fs;

@@ -63,7 +63,7 @@ impl Scale {
     pub(crate) const FULL: Self = Self {
         mailbox: 367_000,
         million: 1_000_000,
-        adopted: 100_000,
+        adopted: 200_000,
         delivered: 1000,
         idle: 1000,
         repeated_for: Duration::from_millis(700),

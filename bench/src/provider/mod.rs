@@ -4,9 +4,10 @@
 //! clients do not pause, and deliveries and polls run one after the other so that their costs can be told apart.
 
 pub(crate) mod catch_up;
-pub(crate) mod idle;
+pub(crate) mod large_pair;
 mod link;
 pub(crate) mod many_accounts;
+pub(crate) mod mixed_hour;
 mod nodes;
 
 use std::path::Path;

@@ -1,6 +1,7 @@
-//! Starts one node, a site of three, or two sites, on this machine.
+//! Starts one or two sites on this machine.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -8,11 +9,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use jepsen::server::{Kind, Server, Setup, processor_time, resident_kib, roost_binary};
 use testkit::proxy::Proxy;
+use testkit::socket::Endpoint;
 
 use super::link;
 use crate::isolation::pki;
 
 const SCRIPT: &str = "require \"fileinto\";\nif header :contains \"X-Spam\" \"yes\" { fileinto \"Junk\"; }\n";
+/// The position of a site is its slot.
+const SITES: [&str; 2] = ["a", "b"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeploymentKind {
@@ -21,12 +25,24 @@ pub(super) enum DeploymentKind {
     TwoSites,
     /// Without the delay of a link, for which each new account would wait.
     TwoAdjacentSites,
+    /// Those, with a link that can be cut.
+    TwoSeparableSites,
+    ThreeNodesAndPeer,
+}
+
+/// A node's place in a deployment.
+#[derive(Clone, Copy)]
+struct Member {
+    slot: usize,
+    id: usize,
+    peer: SocketAddr,
 }
 
 pub(super) struct Deployment {
-    kind: DeploymentKind,
     nodes: Vec<Server>,
-    _links: Vec<Proxy>,
+    /// How many of the nodes are at the first site.
+    local_count: usize,
+    links: Vec<Proxy>,
 }
 
 /// Runs a command at a node, and returns its output.
@@ -37,28 +53,58 @@ pub(super) fn run_at(node: &Server, words: &str) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
+impl DeploymentKind {
+    /// The number of nodes at each site.
+    fn sizes(self) -> [usize; 2] {
+        match self {
+            Self::OneNode => [1, 0],
+            Self::ThreeNodes => [3, 0],
+            Self::TwoSites | Self::TwoAdjacentSites | Self::TwoSeparableSites => [1, 1],
+            Self::ThreeNodesAndPeer => [3, 1],
+        }
+    }
+
+    fn link_towards(self, peer: SocketAddr) -> Option<Proxy> {
+        match self {
+            Self::TwoSites | Self::ThreeNodesAndPeer => Some(link::towards(peer)),
+            Self::TwoSeparableSites => Some(Proxy::to(Endpoint::Tcp(peer))),
+            Self::OneNode | Self::ThreeNodes | Self::TwoAdjacentSites => None,
+        }
+    }
+}
+
 impl Deployment {
     pub(super) fn start(place: &Path, kind: DeploymentKind, users: usize) -> Result<Self> {
-        let names: &[(&str, usize)] = match kind {
-            DeploymentKind::OneNode => &[("a", 1)],
-            DeploymentKind::ThreeNodes => &[("a", 1), ("a", 2), ("a", 3)],
-            DeploymentKind::TwoSites | DeploymentKind::TwoAdjacentSites => &[("a", 1), ("b", 1)],
-        };
+        let mut deployment = Self::prepare(place, kind, users)?;
+        deployment.restart().map(|()| deployment)
+    }
+
+    pub(super) fn prepare(place: &Path, kind: DeploymentKind, users: usize) -> Result<Self> {
         let mut nodes: Vec<Server> = Vec::new();
-        for (site, _) in names {
-            nodes.push(Server::prepare(Setup {
-                users,
-                place: Some(place.to_owned()),
-                mail_root: nodes.first().filter(|_| *site == "a").map(Server::mail_root),
-                limits: "connections = 11000\n".to_owned(),
-                ..Setup::of(Kind::Roost)
-            })?);
+        let mut members = Vec::new();
+        for (slot, size) in kind.sizes().into_iter().enumerate() {
+            for id in 1..=size {
+                let node = Server::prepare(Setup {
+                    users,
+                    place: Some(place.to_owned()),
+                    mail_root: nodes.first().filter(|_| slot == 0).map(Server::mail_root),
+                    limits: "connections = 11000\n".to_owned(),
+                    ..Setup::of(Kind::Roost)
+                })?;
+                members.push(Member { slot, id, peer: node.ports().peer });
+                nodes.push(node);
+            }
         }
-        let (directory, shown) = (nodes[0].dir(), nodes[0].dir().display());
+
+        let directory = nodes[0].dir();
+        let shown = directory.display();
         fs::write(directory.join("spam.sieve"), SCRIPT)?;
         pki(directory, "init pki")?;
+
         let mut links = Vec::new();
-        for (node, (site, id)) in nodes.iter().zip(names) {
+        for (node, own) in nodes.iter().zip(&members) {
+            let site = SITES[own.slot];
+            let id = own.id;
             pki(directory, &format!("issue pki --site {site} --node {id}"))?;
             let mut config = fs::read_to_string(node.config_path())?
                 .replace("id = 1\n", &format!("id = {id}\n"))
@@ -68,29 +114,14 @@ impl Deployment {
                 "[quota]\nstorage = '10G'\n[sieve]\nbefore = ['{shown}/spam.sieve']\n[cluster.tls]\nca = '{shown}/pki/ca.pem'\n\
                  certificate = '{shown}/pki/{site}-{id}.pem'\nkey = '{shown}/pki/{site}-{id}.key'\n"
             );
-            for (slot, (other, (other_site, other_id))) in nodes.iter().zip(names).enumerate() {
-                let peer = other.ports().peer;
-                if other_site != site {
-                    let link = (kind == DeploymentKind::TwoSites).then(|| link::towards(peer));
-                    config += &format!(
-                        "[replication]\nslot = {}\n[[replication.site]]\nname = '{other_site}'\nslot = {slot}\npeers = ['{}']\n",
-                        1 - slot,
-                        link.as_ref().map_or(peer, Proxy::address)
-                    );
-                    links.extend(link);
-                } else if other_id != id {
-                    config += &format!("[[cluster.member]]\nid = {other_id}\npeer = '{peer}'\n");
-                }
-            }
-            fs::write(node.config_path(), config)?;
+            fs::write(node.config_path(), config + &others_config(kind, *own, &members, &mut links))?;
         }
-        let mut deployment = Self { kind, nodes, _links: links };
-        deployment.restart().map(|()| deployment)
+        Ok(Self { nodes, local_count: kind.sizes()[0], links })
     }
 
     /// The nodes that clients use.
     pub(super) fn site(&self) -> &[Server] {
-        &self.nodes[..self.nodes.len() - usize::from(self.remote().is_some())]
+        &self.nodes[..self.local_count]
     }
 
     /// The node that a load balancer picks for this connection.
@@ -99,8 +130,7 @@ impl Deployment {
     }
 
     pub(super) fn remote(&self) -> Option<&Server> {
-        let has_two_sites = matches!(self.kind, DeploymentKind::TwoSites | DeploymentKind::TwoAdjacentSites);
-        self.nodes.last().filter(|_| has_two_sites)
+        self.nodes.get(self.local_count)
     }
 
     pub(super) fn all_nodes(&self) -> &[Server] {
@@ -113,15 +143,23 @@ impl Deployment {
 
     /// Stops the second site for the time of `work`.
     pub(super) fn without_remote(&mut self, work: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
-        let remote = self.site().len();
-        self.nodes.get_mut(remote).context("no second site")?.stop()?;
+        self.nodes.get_mut(self.local_count).context("no second site")?.stop()?;
         work(self)?;
-        self.nodes[remote].launch()
+        self.nodes[self.local_count].launch()
+    }
+
+    /// The ends of the link between the sites.
+    pub(super) fn links(&self) -> &[Proxy] {
+        &self.links
     }
 
     pub(super) fn restart(&mut self) -> Result<()> {
         self.nodes.iter_mut().try_for_each(Server::launch)?;
         self.nodes.iter_mut().try_for_each(Server::wait_ready)
+    }
+
+    pub(super) fn restart_in_turn(&mut self) -> Result<()> {
+        self.nodes.iter_mut().try_for_each(|node| node.stop().and_then(|()| node.restart()))
     }
 
     /// Stops all nodes at the same time.
@@ -139,4 +177,28 @@ impl Deployment {
     pub(super) fn resident_mib(&self) -> Result<u64> {
         Ok(self.nodes.iter().filter_map(Server::pid).map(resident_kib).sum::<Result<u64>>()? / 1024)
     }
+}
+
+/// The sections that name the other members and the peer site. Adds the links that lead there to `links`.
+fn others_config(kind: DeploymentKind, own: Member, members: &[Member], links: &mut Vec<Proxy>) -> String {
+    let mut config = String::new();
+    let mut peers = Vec::new();
+    for Member { slot, id, peer } in members.iter().copied() {
+        if slot != own.slot {
+            let link = kind.link_towards(peer);
+            peers.push(link.as_ref().map_or(peer, Proxy::address).to_string());
+            links.extend(link);
+        } else if id != own.id {
+            config += &format!("[[cluster.member]]\nid = {id}\npeer = '{peer}'\n");
+        }
+    }
+
+    if !peers.is_empty() {
+        let slot = 1 - own.slot;
+        config += &format!(
+            "[replication]\nslot = {}\n[[replication.site]]\nname = '{}'\nslot = {slot}\npeers = {peers:?}\n",
+            own.slot, SITES[slot]
+        );
+    }
+    config
 }

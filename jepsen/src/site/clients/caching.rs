@@ -171,7 +171,7 @@ impl SiteClients {
         }
     }
 
-    fn sites(&self) -> u8 {
+    pub(super) fn sites(&self) -> u8 {
         self.endpoints.iter().map(|endpoints| endpoints.site + 1).max().unwrap_or(1)
     }
 

@@ -408,6 +408,8 @@ impl Worker<'_> {
             let verdict = verdict.map(|reply| reply.fetched().iter().any(|one| one.uid() == Some(uid)));
             let outcome = match &verdict {
                 Ok(true) => Outcome::Ok,
+                // A peer site can renumber the message before the change, or between the change and the reply.
+                Ok(false) if self.arena.sites() > 1 => Outcome::Info,
                 // The message was deleted after a reader saw it.
                 Ok(false) => Outcome::Fail,
                 Err(_) => Outcome::Info,

@@ -79,8 +79,14 @@ fn survives_an_outage(node: &Node, server: &mut DatabaseProcess) {
     });
     assert_eq!(node.inbox_subjects(ADA), accepted);
     // A restart between two requests is not noticed, although the pooled connections are dead.
-    server.stop();
-    server.start();
+    let outages = || node.log().matches("a user database server is unavailable").count();
+    eventually("a restart that no background request has met", || {
+        eventually("a login", || (login(node, ADA, "secret") == "OK").then_some(()));
+        let before = outages();
+        server.stop();
+        server.start();
+        (outages() == before).then_some(())
+    });
     assert_eq!((login(node, ADA, "secret").as_str(), deliver(node, ADA, "after")), ("OK", 250));
     assert!(!node.log().contains(DB_PASSWORD));
 }

@@ -163,7 +163,6 @@ pub struct Status {
     pub lease_remaining: Duration,
     /// Number of buckets that this node knows it owns.
     pub buckets: usize,
-    pub witnesses: usize,
     pub counters: WitnessCounters,
 }
 
@@ -517,8 +516,6 @@ impl Locking {
 
     pub fn status(&self) -> Status {
         let SessionLease { session, lease } = *self.0.session_lease.lock();
-        let count = |shard: &GroupClient| shard.voter.reader().read(State::witness_count);
-        let is_new = |noted: &&Record| self.applied_witness(noted.bucket, &noted.subkey).is_none();
         Status {
             node_id: self.0.node.0,
             site: self.0.site,
@@ -529,10 +526,16 @@ impl Locking {
             session_live: self.0.voter.reader().read(|state| state.is_live(session)),
             lease_remaining: lease.remaining(boottime()),
             buckets: self.0.holdings.count(),
-            witnesses: self.0.shards.iter().map(count).sum::<usize>()
-                + self.0.local_witnesses.all().iter().filter(is_new).count(),
             counters: self.0.counters.read(),
         }
+    }
+
+    /// The number of accounts that have a witness. This looks up each local witness.
+    pub fn witness_count(&self) -> usize {
+        let count = |shard: &GroupClient| shard.voter.reader().read(State::witness_count);
+        let is_new = |noted: &&Record| self.applied_witness(noted.bucket, &noted.subkey).is_none();
+        self.0.shards.iter().map(count).sum::<usize>()
+            + self.0.local_witnesses.all().iter().filter(is_new).count()
     }
 
     /// The voter of group 0, for tests and operator commands.

@@ -28,7 +28,7 @@ pub struct LogOptions {
     /// A new segment begins after this many bytes.
     pub segment_bytes: u64,
     /// The file is zero-filled ahead in steps of this size, so that most fsyncs need not update the file
-    /// size.
+    /// size. A purge ends a segment of at least this size.
     pub ahead_bytes: u64,
 }
 
@@ -262,11 +262,14 @@ impl Log {
         }
         self.write_frame(&body)?;
 
-        if self.offset >= self.options.segment_bytes {
-            self.begin_segment()?;
-        }
+        let mut full_bytes = self.options.segment_bytes;
         if operations.iter().any(|operation| operation.kind == Kind::PurgeTo) {
             self.remove_purged()?;
+            // The next purge then frees this segment, so a quiet site keeps small files.
+            full_bytes = full_bytes.min(self.options.ahead_bytes);
+        }
+        if self.offset >= full_bytes {
+            self.begin_segment()?;
         }
         Ok(())
     }

@@ -84,7 +84,7 @@ async fn a_site_that_lost_all_its_disks_is_rebuilt_with_the_recovered_witnesses(
         cluster.start_all().await;
         for node in [1, 2, 3] {
             assert_eq!(cluster.node(node).incarnation(), 6);
-            assert_eq!(cluster.node(node).status().witnesses, 300);
+            assert_eq!(cluster.node(node).witness_count(), 300);
             let mut subkey = SUBKEY;
             subkey[..2].copy_from_slice(&77u16.to_be_bytes());
             let found =
@@ -99,7 +99,7 @@ async fn a_site_that_lost_all_its_disks_is_rebuilt_with_the_recovered_witnesses(
         }
         cluster.start_all().await;
         assert_eq!(cluster.node(2).status().group.voters, [1, 2, 3]);
-        assert_eq!(cluster.node(2).status().witnesses, 300);
+        assert_eq!(cluster.node(2).witness_count(), 300);
         cluster.shutdown().await;
     }
 }

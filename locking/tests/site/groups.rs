@@ -55,7 +55,7 @@ async fn every_group_keeps_its_share_of_the_buckets_and_each_has_its_leader() {
     };
     eventually("each group has its share", || (counts() == [0, 2, 2, 2, 2]).then_some(())).await;
     let status = locking.status();
-    assert_eq!((status.witnesses, status.shards.len()), (8, usize::from(GROUPS)));
+    assert_eq!((locking.witness_count(), status.shards.len()), (8, usize::from(GROUPS)));
     eventually("all know", || (cluster.node(1).nodes()[2].buckets == 65_536).then_some(())).await;
     assert_eq!(cluster.node(2).owner(7), BucketOwner::Node(NodeId(3)));
     cluster.shutdown().await;

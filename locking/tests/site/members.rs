@@ -58,7 +58,7 @@ async fn grow_and_shrink(groups: u16) {
         cluster.node(1).change(again).await.expect("already done");
         let found = cluster.node(node).read_witness(5, &SUBKEY).await.expect("answers").expect("is there");
         assert_eq!(found.counter, 200);
-        assert_eq!(cluster.node(node).status().witnesses, 30_001);
+        assert_eq!(cluster.node(node).witness_count(), 30_001);
     }
     assert_eq!(cluster.node(1).status().group.voters, [1, 2, 3]);
     // Node 1 can now be removed, although it is the leader.

@@ -223,6 +223,26 @@ fn segments(fs: &SimFs) -> Vec<PathBuf> {
     names
 }
 
+#[test]
+fn a_log_that_is_purged_long_before_a_segment_is_full_stays_small() {
+    let fs = SimFs::new(4);
+    let options = LogOptions { segment_bytes: 1 << 20, ahead_bytes: 1024 };
+    let (mut store, _thread) = LogStore::open(Arc::new(fs.clone()), &directory(), options, 9).expect("opens");
+    let stored_bytes = || -> u64 {
+        let files = fs.read_dir(&directory()).expect("lists");
+        files.iter().map(|file| fs.metadata(&directory().join(&file.name)).expect("exists").length).sum()
+    };
+
+    let mut sizes = Vec::new();
+    for last in (20..=600).step_by(20) {
+        assert!(run(apply_step(&mut store, &Step::Append(1, last - 19..=last))));
+        assert!(run(apply_step(&mut store, &Step::Purge(id(1, last - 2)))));
+        sizes.push(stored_bytes());
+    }
+    assert!(sizes[29] < 2 * sizes[2], "{sizes:?}");
+    assert_eq!(run(read_model(&mut store)).entries, [id(1, 599), id(1, 600)]);
+}
+
 /// Creates one segment with three single-entry frames. Returns the disk, the path and the frame offsets.
 fn three_frames() -> (SimFs, PathBuf, Vec<usize>) {
     let fs = SimFs::new(4);

@@ -144,7 +144,7 @@ async fn witnesses_of_many_accounts_share_few_entries() {
     assert_eq!(status.counters.batches, entries);
     assert!(entries < 1000, "{entries} entries for 4000 witnesses");
     assert_eq!(status.counters.latency.iter().sum::<u64>(), entries);
-    assert_eq!(status.witnesses, 200);
+    assert_eq!(locking.witness_count(), 200);
     for account in 0..200 {
         let found = locking.read_witness(account, &SUBKEY).await.expect("answers").expect("is there");
         assert_eq!(found.counter, 20);
@@ -153,7 +153,7 @@ async fn witnesses_of_many_accounts_share_few_entries() {
 
     // The restart restores all witnesses from the sled cache.
     let locking = start(&options).await;
-    assert_eq!(locking.status().witnesses, 200);
+    assert_eq!(locking.witness_count(), 200);
     locking.shutdown().await;
 }
 
@@ -360,7 +360,7 @@ async fn a_local_witness_bypasses_the_log_survives_a_kill_and_is_flushed_at_shut
         witness_locally(&locking, 1, counter).await;
         witness_locally(&locking, 2, 2 * counter).await;
     }
-    assert_eq!((counter(&locking, 1).await, locking.status().witnesses), (Some(50), 2));
+    assert_eq!((counter(&locking, 1).await, locking.witness_count()), (Some(50), 2));
     assert_eq!(*locking.voter().reader().applied().borrow(), applied);
     kill(&locking).await;
 
@@ -396,7 +396,7 @@ async fn a_full_batch_of_local_witnesses_is_flushed_and_its_slots_are_reused() {
         tokio::time::timeout(Duration::from_secs(60), emptied).await.expect("handed in");
     }
     assert!(file().len() <= usize::from(MANY) * 256);
-    assert_eq!((locking.status().witnesses, counter(&locking, 9).await), (2 * usize::from(MANY), Some(5)));
+    assert_eq!((locking.witness_count(), counter(&locking, 9).await), (2 * usize::from(MANY), Some(5)));
     locking.shutdown().await;
 }
 

@@ -163,7 +163,7 @@ impl OwnStatus {
             session_live: status.session_live,
             lease_ms: status.lease_remaining.as_millis() as u64,
             buckets: status.buckets,
-            witnesses: status.witnesses,
+            witnesses: running.locking.witness_count(),
             sessions: running.services.sessions.list().len(),
             accounts: running.services.registry.open_count(),
         }

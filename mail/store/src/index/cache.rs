@@ -36,7 +36,9 @@ const NAME_BYTES: usize = 6;
 const LAYOUT_VERSION: u8 = 1;
 const ENTRY_BYTES: usize = 16 + 4 + 4;
 /// Read size when loading the file.
-const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 256 << 10;
+/// The most records for which an estimate reserves room.
+const RESERVED_RECORDS_MAX: u64 = 1 << 20;
 /// Read-ahead size for sequential lookups, as in a search. Values tend to be read in the order in which they
 /// were written.
 const AHEAD_BYTES: usize = 64 << 10;
@@ -327,7 +329,11 @@ impl Inner {
             let within = usize::try_from(self.end - chunk_at).unwrap_or(usize::MAX);
             let Some(head) = chunk.get(within..within.saturating_add(ENTRY_BYTES)) else {
                 let want = CHUNK_BYTES.min(usize::try_from(length - self.end).unwrap_or(CHUNK_BYTES));
-                let Some(next) = self.read(self.end, want, BytesMut::new())? else { break };
+                let room = std::mem::take(&mut chunk).try_into_mut().unwrap_or_default();
+                let Some(next) = self.read(self.end, want, room)? else { break };
+                if chunk_at == MAGIC_BYTES as u64 {
+                    self.reserve_for(length);
+                }
                 chunk = next;
                 chunk_at = self.end;
                 continue;
@@ -349,7 +355,15 @@ impl Inner {
             self.at.insert(EntryId::from_bytes(id), (self.end, record as u32));
             self.end += record;
         }
+
+        self.at.shrink_to_fit();
         Ok(true)
+    }
+
+    /// Sizes the index for a file whose other records are like those read so far. Growing it costs as much as the reading.
+    fn reserve_for(&mut self, file_bytes: u64) {
+        let further = (self.at.len() as u64).saturating_mul(file_bytes - self.end) / self.end;
+        self.at.reserve(further.min(RESERVED_RECORDS_MAX) as usize);
     }
 
     fn record(&mut self, offset: u64, length: usize) -> Result<Option<Bytes>> {

@@ -161,7 +161,7 @@ impl Owner {
             self.reclaim_space(now);
         }
         self.discard_prepared();
-        self.purge_cache(now, true);
+        self.purge_cache(now);
         self.save_scan_state();
     }
 

@@ -85,7 +85,7 @@ impl Owner {
             self.sweep_store(now);
             self.reclaim_space(now);
         }
-        self.purge_cache(now, false);
+        self.purge_cache(now);
     }
 
     fn sweep_store(&mut self, now: Now) {
@@ -102,9 +102,9 @@ impl Owner {
         }
     }
 
-    pub(crate) fn purge_cache(&self, now: Now, closing: bool) {
+    pub(crate) fn purge_cache(&self, now: Now) {
         let is_live = |entry| self.image.state.place_of(entry).is_some();
-        if let Some(Err(error)) = self.setup.cache.as_ref().map(|cache| cache.purge(now, closing, &is_live)) {
+        if let Some(Err(error)) = self.setup.cache.as_ref().map(|cache| cache.purge(now, &is_live)) {
             tracing::warn!(account = %self.setup.account, %error, "cannot purge the field cache; unused fields stay in it");
         }
     }

@@ -10,6 +10,7 @@ use nfs_compat::sim::Operation;
 use super::world::*;
 use crate::Fields;
 use crate::api::fencing::Volume;
+use crate::api::{Change, Expunge};
 use crate::owner::Owner;
 use crate::reader::cache::FieldCache;
 use crate::reader::query::Query;
@@ -164,4 +165,20 @@ fn fields_used_once_expire_after_a_week_and_reused_fields_expire_when_idle() {
     inbox.after_days(40);
     assert!(inbox.cache_bytes() < 200, "{}", inbox.cache_bytes());
     assert_eq!(inbox.fetch(Fields::ENVELOPE), 20);
+}
+
+#[test]
+fn an_account_that_stays_open_drops_the_fields_of_its_removed_messages() {
+    let mut inbox = Inbox::of(&numbered(600));
+    inbox.fetch(Fields::ENVELOPE | Fields::STRUCTURE | Fields::HEADER);
+    let full = inbox.cache_bytes();
+
+    let mailbox = id_of(&inbox.owner, "INBOX").into();
+    let which = Expunge::Exactly(uids(&Vec::from_iter(1..=590)));
+    inbox.world.run(&mut inbox.owner, Change::Expunge { mailbox, which });
+    inbox.world.later(601);
+    inbox.owner.tick(inbox.world.now);
+
+    assert!(inbox.cache_bytes() < full / 10, "{} of {full} bytes", inbox.cache_bytes());
+    assert_eq!(inbox.fetch(Fields::ENVELOPE), 0);
 }

@@ -121,14 +121,9 @@ impl FieldCache {
         self.file.take_damage()
     }
 
-    /// Drops fields that are no longer requested, once a week. If `closing`, also compacts a file that is
+    /// Drops fields that are no longer requested, once a week. Also compacts a file that is
     /// half taken up by removed messages. Returns the bytes freed.
-    pub(crate) fn purge(
-        &self,
-        now: Now,
-        closing: bool,
-        is_live: &dyn Fn(EntryId) -> bool,
-    ) -> nfs_compat::Result<u64> {
+    pub(crate) fn purge(&self, now: Now, is_live: &dyn Fn(EntryId) -> bool) -> nfs_compat::Result<u64> {
         let today = day(now.unix_s());
         let (decisions, has_decayed) = {
             let mut decisions = self.decisions();
@@ -139,7 +134,7 @@ impl FieldCache {
             }
             (decisions.clone(), has_decayed)
         };
-        if !(has_decayed || closing && self.file.is_half_dead(is_live)) {
+        if !(has_decayed || self.file.is_half_dead(is_live)) {
             return Ok(0);
         }
 

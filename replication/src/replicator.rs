@@ -347,8 +347,8 @@ impl Replicator {
     pub(crate) fn on_peer_up(&self, peer: &PeerSite, has_gone_on: bool) {
         if !has_gone_on {
             peer.acked.clear();
+            self.has_come.store(true, Ordering::Relaxed);
         }
-        self.has_come.store(true, Ordering::Relaxed);
         self.wake_catch_up.notify_one();
     }
 

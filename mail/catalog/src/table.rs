@@ -16,6 +16,8 @@ pub const SHARDS: usize = 256;
 
 pub struct Table {
     rows: Vec<Row>,
+    /// The sum of the rows' own memory, which each scrape asks for.
+    row_bytes: usize,
     by_id: SortedIndex,
     /// Only accounts that exist.
     by_user: SortedIndex,
@@ -46,6 +48,7 @@ impl Default for Table {
     fn default() -> Self {
         Self {
             rows: Vec::new(),
+            row_bytes: 0,
             by_id: SortedIndex::new(Row::id),
             by_user: SortedIndex::new(Row::user),
             by_home: SortedIndex::new(Row::home),
@@ -167,8 +170,7 @@ impl Table {
 
     /// The memory of the rows and their indexes. The claims of renamed accounts come on top.
     pub fn heap_bytes(&self) -> usize {
-        let rows =
-            self.rows.capacity() * size_of::<Row>() + self.rows.iter().map(Row::heap_bytes).sum::<usize>();
+        let rows = self.rows.capacity() * size_of::<Row>() + self.row_bytes;
         rows + self.by_id.heap_bytes() + self.by_user.heap_bytes() + self.by_home.heap_bytes()
     }
 
@@ -218,6 +220,8 @@ impl Table {
         let Some(entry) = self.merged(entry) else { return false };
         let Some(packed) = Row::pack(&entry) else { return false };
 
+        self.row_bytes += packed.heap_bytes();
+
         let mut claimed = None;
         let row = if let Some(row) = self.row_of(entry.record.id()) {
             let before = self.unpack(row).record;
@@ -225,7 +229,7 @@ impl Table {
             self.toggle_digest(&before);
             self.by_user.remove(&self.rows, row);
             self.by_home.remove(&self.rows, row);
-            self.rows[row as usize] = packed;
+            self.row_bytes -= std::mem::replace(&mut self.rows[row as usize], packed).heap_bytes();
             row
         } else {
             let row = self.rows.len() as u32;

@@ -55,9 +55,12 @@ impl Listing {
 
         let mut by_id: HashMap<_, _> =
             self.listed.iter().map(|(account, user)| (*account, Candidate::Listed(user.clone()))).collect();
-        for entry in host.catalog().read().entries().filter(|entry| entry.stored().is_some()) {
-            let account = entry.record.id();
-            by_id.insert(account, Candidate::Stored(account));
+        // A writer that waits for the catalog holds up all logins, so the lock is taken for one shard at a time.
+        for shard in 0..=u8::MAX {
+            for entry in host.catalog().read().shard(shard).filter(|entry| entry.stored().is_some()) {
+                let account = entry.record.id();
+                by_id.insert(account, Candidate::Stored(account));
+            }
         }
 
         nameless.retain(|account| !by_id.contains_key(account));

@@ -4,7 +4,7 @@
 //! has accounts.
 //!
 //! Invariants:
-//! - All accounts are rescanned soon after a peer returns, because it may have lost everything.
+//! - All accounts are rescanned soon after a peer returns, unless it has run all along. It may have lost everything.
 //! - Newly acquired buckets go first, even during a round. Within them, the most recently changed accounts go
 //!   first, because those are the most likely to have unsent changes.
 //! - A bucket that left and returned has a new epoch and is treated as newly acquired, however briefly it was
@@ -15,7 +15,6 @@
 //! - Accounts are opened no faster than their streams get a place in the [window](super::window).
 //! - A node reports a complete scan only if it has checked each of its accounts since acquiring it.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,15 +22,16 @@ use std::time::{Duration, Instant};
 
 use auth::UserRecord;
 use catalog::Generation;
+use model::AccountId;
 use model::ownership::OwnerNode;
 use model::user::account_id;
-use model::{AccountId, Epoch};
-use rpc::replication::SURVEY_ACCOUNTS_MAX;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
 use super::candidates::{Candidate, Candidates, Listing, stored_entry};
+use super::catch_up_queue::CatchUpQueue;
+use super::coverage::{BucketEpochs, BucketUsers, Coverage, UserCount};
 use crate::error::ReplicationError;
 use crate::evidence::StrandedAccount;
 use crate::host::{GenerationId, Host};
@@ -69,11 +69,7 @@ pub struct CatchUpStatus {
 /// The scan state from which the status is computed.
 #[derive(Default)]
 pub(crate) struct CatchUpProgress {
-    /// Each bucket that has users, with one of its accounts and its user count. `None` until the users have
-    /// been listed.
-    buckets: Option<Vec<(u16, AccountId, usize)>>,
-    /// Buckets whose accounts have all been checked since this node acquired them.
-    done: BucketEpochs,
+    coverage: Coverage,
     /// Number of accounts checked since a bucket was last acquired.
     at: usize,
     error: Option<String>,
@@ -109,32 +105,20 @@ impl Replicator {
     }
 
     pub(crate) fn catch_up_status(&self, peer: &PeerSite) -> CatchUpStatus {
-        let progress = self.progress.lock();
+        let mut progress = self.progress.lock();
         let error = progress.listing_error.clone().or_else(|| progress.error.clone());
-        let (Some(host), Some(buckets)) = (self.host.get(), &progress.buckets) else {
+        let count = |host: &Arc<dyn Host>| {
+            progress.coverage.count(host.ownership_version(), |account| host.owner(account))
+        };
+        let Some(UserCount { owned, checked, is_any_unowned }) = self.host.get().and_then(count) else {
             return CatchUpStatus { trouble: error, ..CatchUpStatus::default() };
         };
 
-        let mut of = 0;
-        let mut done = 0;
-        let mut is_any_unowned = false;
-        for (bucket, account, users) in buckets {
-            match host.owner(*account) {
-                OwnerNode::Local => {
-                    of += users;
-                    done += if progress.done.contains_key(bucket) { *users } else { 0 };
-                }
-                OwnerNode::Node(_) => {}
-                // No node scans an unowned bucket.
-                OwnerNode::Unowned => is_any_unowned = true,
-            }
-        }
-
         let is_unscanned = peer.is_unscanned.load(Ordering::Relaxed);
         CatchUpStatus {
-            all: done == of && !is_any_unowned && progress.listing_error.is_none() && !is_unscanned,
-            at: if is_unscanned { 0 } else { done.max(progress.at.min(of)) },
-            of,
+            all: checked == owned && !is_any_unowned && progress.listing_error.is_none() && !is_unscanned,
+            at: if is_unscanned { 0 } else { checked.max(progress.at.min(owned)) },
+            of: owned,
             trouble: error,
         }
     }
@@ -157,15 +141,6 @@ struct CatchUpScan {
 
 /// The accounts and users of each bucket.
 type UsersByBucket = BTreeMap<u16, Vec<(AccountId, Candidate)>>;
-
-/// This node's buckets with their epochs. A standalone node owns all buckets but has epochs only for those it
-/// has used.
-type BucketEpochs = BTreeMap<u16, Option<Epoch>>;
-
-/// Whether this node has owned the bucket continuously since `epoch`.
-fn is_still_owned(held: &BucketEpochs, bucket: u16, epoch: Option<Epoch>) -> bool {
-    held.get(&bucket).is_some_and(|other| other.zip(epoch).is_none_or(|(other, epoch)| other == epoch))
-}
 
 impl CatchUpScan {
     async fn scan_loop(&self) {
@@ -223,6 +198,7 @@ impl CatchUpScan {
             if !queue.is_empty() {
                 continue;
             }
+            queue.is_round_new = false;
 
             let Some(has_looked) = self.finish_checks(&mut queue, &mut version).await else {
                 // An ownership change must not increase the backoff, because rebalancing can last for
@@ -236,7 +212,7 @@ impl CatchUpScan {
             }
 
             let mut until = if has_looked && !is_unsure {
-                self.replicator.progress.lock().done.clone_from(&queue.held);
+                self.replicator.progress.lock().coverage.set_checked(queue.held.clone());
                 round
             } else {
                 let next = time::now() + again;
@@ -247,7 +223,7 @@ impl CatchUpScan {
             if self.replicator.progress.lock().listing_error.is_some() {
                 until = until.min(time::now() + rest.clamp(USER_LIST_TTL, ROUND_AFTER_OUTAGE));
             }
-            if !self.wait(&mut version, until, &users, &queue).await {
+            if !self.wait(&mut version, until, &users, &mut queue).await {
                 return;
             }
         }
@@ -263,7 +239,7 @@ impl CatchUpScan {
         let mut progress = self.replicator.progress.lock();
         for peer in self.replicator.peers.iter().filter(|peer| *peer.up.borrow()) {
             if peer.is_unscanned.swap(false, Ordering::Relaxed) {
-                progress.done.clear();
+                progress.coverage.set_checked(BucketEpochs::new());
             }
         }
     }
@@ -276,6 +252,10 @@ impl CatchUpScan {
         };
         if peers.iter().any(is_unready) {
             return tokio::time::sleep(PEER_POLL).await;
+        }
+        if std::mem::take(&mut queue.is_round_new) {
+            // This round covers the peers that have come so far, as at the node's start.
+            self.replicator.has_come.store(false, Ordering::Relaxed);
         }
 
         if let Some(accounts) = queue.begin_survey() {
@@ -323,7 +303,7 @@ impl CatchUpScan {
         version: &mut watch::Receiver<u64>,
         until: Instant,
         users: &UsersByBucket,
-        queue: &CatchUpQueue,
+        queue: &mut CatchUpQueue,
     ) -> bool {
         loop {
             tokio::select! {
@@ -332,9 +312,13 @@ impl CatchUpScan {
                     if changed.is_err() {
                         return false;
                     }
-                    if self.owned_buckets(users) != queue.held {
+
+                    let held = self.owned_buckets(users);
+                    if !queue.has_only(&held) {
                         return true;
                     }
+                    self.replicator.progress.lock().coverage.follow(&held);
+                    queue.held = held;
                 }
                 () = tokio::time::sleep_until(until.into()) => return true,
                 () = self.replicator.wake_catch_up.notified() => return true,
@@ -383,10 +367,10 @@ impl CatchUpScan {
             users.entry(account.bucket()).or_default().push((account, user));
         }
 
-        let one =
-            |(bucket, of): (&u16, &Vec<(AccountId, Candidate)>)| Some((*bucket, of.first()?.0, of.len()));
+        let counted =
+            users.values().filter_map(|of| Some(BucketUsers { account: of.first()?.0, users: of.len() }));
         let mut progress = self.replicator.progress.lock();
-        progress.buckets = Some(users.iter().filter_map(one).collect());
+        progress.coverage.set_buckets(counted.collect());
         progress.listing_error = error;
         progress.nameless = nameless;
         users
@@ -417,10 +401,7 @@ impl CatchUpScan {
     /// Queues the accounts of newly acquired buckets and returns those buckets.
     fn queue_acquired(&self, users: &UsersByBucket, queue: &mut CatchUpQueue) -> Vec<u16> {
         let held = self.owned_buckets(users);
-        {
-            let mut progress = self.replicator.progress.lock();
-            progress.done.retain(|bucket, epoch| is_still_owned(&held, *bucket, *epoch));
-        }
+        self.replicator.progress.lock().coverage.follow(&held);
         let taken = queue.set_owned(held);
         if !taken.is_empty() {
             self.replicator.progress.lock().at = 0;
@@ -550,137 +531,5 @@ async fn owned_user(host: &dyn Host, candidate: &Candidate) -> Result<Option<Own
             Ok(Some(OwnedUser { record: host.user_of(&entry).await?, generation: entry.applied }))
         }
         Candidate::Stored(_) => Ok(None),
-    }
-}
-
-/// The users that are waiting to be checked.
-#[derive(Default)]
-struct CatchUpQueue {
-    /// The buckets that this node owned at the last ownership check.
-    held: BucketEpochs,
-    /// Ordered by the ownership check that queued the user, then by change time, both newest first.
-    waiting: BTreeSet<(Reverse<u64>, Reverse<u64>, Candidate)>,
-    /// The accounts of the last survey that are still waiting.
-    surveyed: HashSet<AccountId>,
-    scan: u64,
-}
-
-impl CatchUpQueue {
-    /// Starts a full round by treating every bucket as newly acquired.
-    fn begin_round(&mut self) {
-        self.held.clear();
-    }
-
-    /// Replaces the set of owned buckets and returns the newly acquired ones.
-    fn set_owned(&mut self, held: BucketEpochs) -> Vec<u16> {
-        self.scan += 1;
-        let taken = held.iter().filter(|(bucket, epoch)| !is_still_owned(&self.held, **bucket, **epoch));
-        let taken = taken.map(|(bucket, _)| *bucket).collect();
-        self.held = held;
-        taken
-    }
-
-    fn add(&mut self, user: Candidate, changed: u64) {
-        self.waiting.insert((Reverse(self.scan), Reverse(changed), user));
-    }
-
-    fn next(&mut self) -> Option<Candidate> {
-        let (.., user) = self.waiting.pop_first()?;
-        if let Candidate::Stored(account) = &user {
-            self.surveyed.remove(account);
-        }
-        Some(user)
-    }
-
-    /// The stored accounts at the front of the queue, unless the first was in the last survey.
-    fn begin_survey(&mut self) -> Option<Vec<AccountId>> {
-        let (.., Candidate::Stored(first)) = self.waiting.first()? else { return None };
-        if self.surveyed.contains(first) {
-            return None;
-        }
-
-        let front = self.waiting.iter().take(SURVEY_ACCOUNTS_MAX).filter_map(|(.., user)| match user {
-            Candidate::Stored(account) => Some(*account),
-            Candidate::Listed(_) => None,
-        });
-        self.surveyed = front.collect();
-        Some(self.surveyed.iter().copied().collect())
-    }
-
-    fn remove_surveyed(&mut self, equal: &HashSet<AccountId>) {
-        let front: Vec<_> =
-            std::iter::from_fn(|| self.waiting.pop_first()).take(SURVEY_ACCOUNTS_MAX).collect();
-        let is_equal =
-            |user: &Candidate| matches!(user, Candidate::Stored(account) if equal.contains(account));
-        self.waiting.extend(front.into_iter().filter(|(.., user)| !is_equal(user)));
-        self.surveyed.retain(|account| !equal.contains(account));
-    }
-
-    fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn epoch(counter: u32) -> Option<Epoch> {
-        Some(Epoch::new(1, counter))
-    }
-
-    fn acquire(queue: &mut CatchUpQueue, held: &[u16], users: &[(u16, &str, u64)]) {
-        let taken = queue.set_owned(held.iter().map(|bucket| (*bucket, epoch(1))).collect());
-        for (_, user, changed) in users.iter().filter(|(bucket, ..)| taken.contains(bucket)) {
-            queue.add(Candidate::Listed(auth::UserName::parse(user, None).unwrap()), *changed);
-        }
-    }
-
-    fn next(queue: &mut CatchUpQueue) -> Option<String> {
-        let Candidate::Listed(user) = queue.next()? else { return None };
-        Some(user.to_string())
-    }
-
-    #[test]
-    fn new_buckets_go_first_and_recently_changed_accounts_first_among_them() {
-        let users =
-            [(1, "old", 5), (1, "new", 9), (2, "dead-old", 1), (2, "dead-new", 3), (2, "dead-none", 0)];
-        let mut queue = CatchUpQueue::default();
-        acquire(&mut queue, &[1], &users);
-        assert_eq!(next(&mut queue).as_deref(), Some("new"));
-        // The owner of bucket 2 dies during the round.
-        acquire(&mut queue, &[1, 2], &users);
-        acquire(&mut queue, &[1, 2], &users);
-        let order: Vec<_> = std::iter::from_fn(|| next(&mut queue)).collect();
-        assert_eq!(order, ["dead-new", "dead-old", "dead-none", "old"]);
-        acquire(&mut queue, &[1, 2], &users);
-        assert!(queue.is_empty(), "nothing has changed");
-    }
-
-    #[test]
-    fn a_reacquired_bucket_is_detected_by_its_epoch() {
-        let mut queue = CatchUpQueue::default();
-        assert_eq!(queue.set_owned(BucketEpochs::from([(1, epoch(1)), (2, epoch(1))])), [1, 2]);
-        assert_eq!(queue.set_owned(BucketEpochs::from([(1, epoch(1)), (2, epoch(3))])), [2]);
-        assert_eq!(queue.set_owned(BucketEpochs::from([(3, None)])), [3]);
-        assert_eq!(
-            queue.set_owned(BucketEpochs::from([(3, epoch(1))])),
-            [0; 0],
-            "a node alone has used it for the first time"
-        );
-    }
-
-    #[test]
-    fn a_reacquired_bucket_is_rescanned_and_a_new_round_rescans_all() {
-        let users = [(1, "one", 0), (2, "two", 0)];
-        let mut queue = CatchUpQueue::default();
-        for (held, wanted) in [(&[1, 2][..], &["one", "two"][..]), (&[1], &[]), (&[1, 2], &["two"])] {
-            acquire(&mut queue, held, &users);
-            let order: Vec<_> = std::iter::from_fn(|| next(&mut queue)).collect();
-            assert_eq!(order, wanted);
-        }
-        queue.begin_round();
-        acquire(&mut queue, &[1, 2], &users);
-        assert_eq!(std::iter::from_fn(|| next(&mut queue)).count(), 2);
     }
 }

@@ -12,6 +12,8 @@ pub mod backoff;
 mod bodies;
 mod candidates;
 pub(crate) mod catch_up;
+mod catch_up_queue;
+mod coverage;
 pub(crate) mod in_flight;
 mod opening;
 pub mod rate_limit;

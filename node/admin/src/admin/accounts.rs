@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use async_trait::async_trait;
 use auth::{ListedUser, UserRange, UserRecord};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use model::user::account_id;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -13,6 +14,9 @@ use super::listing::FoundUser;
 use super::users::TargetUser;
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::context::NodeContext;
+
+/// Few enough to leave the user database's connections to logins.
+const LOOKUPS_AT_ONCE: usize = 4;
 
 /// Lists accounts in the order of their users' names, without opening them.
 #[derive(Default, Serialize)]
@@ -71,12 +75,12 @@ impl ListAccounts {
         while entries.len() < limit {
             let listing = context.listing(&after, self.limit).await;
             failure = failure.or(listing.failure);
-            for listed in &listing.users {
-                if let Some(entry) = self.entry_of(context, listed).await?
-                    && shown.insert(entry.account.clone())
-                {
-                    entries.push(entry);
-                }
+
+            let lookups =
+                stream::iter(0..listing.users.len()).map(|at| self.entry_of(context, &listing.users[at]));
+            let mut found = lookups.buffered(LOOKUPS_AT_ONCE);
+            while let Some(entry) = found.try_next().await? {
+                entries.extend(entry.filter(|entry| shown.insert(entry.account.clone())));
             }
 
             let Some(last) = listing.users.get(limit - 1) else { break };

@@ -22,6 +22,8 @@ use crate::accounts::homes::{journal_scan, old_notes};
 use crate::services::Services;
 
 const INTERVAL: Duration = Duration::from_secs(30);
+/// The pause between two looks at all witnesses grows with them, so that their share of the processor does not.
+const PAUSE_PER_ACCOUNT: Duration = Duration::from_millis(1);
 /// The number of homes whose entries share one write.
 const BATCH: usize = 1000;
 /// How long a new account waits for the first search.
@@ -38,23 +40,38 @@ enum Known {
 pub(super) async fn run(services: &Services, locking: &Locking) {
     // A search is repeated only if there is something new to look for.
     let mut not_found = HashMap::new();
-    let mut is_damaged = false;
+    let mut is_damaged = services.directory.catalog.take_damage();
     loop {
-        is_damaged |= services.directory.catalog.take_damage();
         let wanted = unplaced(services, locking);
+        let mut pause =
+            PAUSE_PER_ACCOUNT.saturating_mul(locking.witness_count().try_into().unwrap_or(u32::MAX));
         if is_damaged || wanted.iter().any(|(id, known)| not_found.get(id) != Some(known)) {
             match search(services, locking, is_damaged).await {
                 Ok(()) => {
                     not_found = wanted;
                     is_damaged = false;
                 }
-                Err(error) => tracing::warn!(%error, "cannot complete the account catalog; will retry"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot complete the account catalog; will retry");
+                    pause = INTERVAL;
+                }
             }
         }
 
         services.lifecycle.is_searched.send_replace(true);
-        tokio::time::sleep(INTERVAL).await;
+        is_damaged |= await_damage(services, pause).await;
     }
+}
+
+/// Whether the catalog has reported damage. Waits for [`INTERVAL`] at least, and for about `pause` at most.
+async fn await_damage(services: &Services, pause: Duration) -> bool {
+    for _ in 0..pause.as_secs().div_ceil(INTERVAL.as_secs()).max(1) {
+        tokio::time::sleep(INTERVAL).await;
+        if services.directory.catalog.take_damage() {
+            return true;
+        }
+    }
+    false
 }
 
 impl Services {

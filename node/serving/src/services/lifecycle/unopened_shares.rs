@@ -19,6 +19,8 @@ use crate::services::Services;
 /// Accounts change their owners most often just after a start, so the interval doubles from round to round.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The interval also grows with the users, so that the rounds' share of the processor does not.
+const PAUSE_PER_USER: Duration = Duration::from_millis(3);
 const MESSAGE_DIRECTORIES: [&str; 4] = ["cur", "new", "tmp", "storage"];
 const DEPTH_MAX: u32 = 16;
 
@@ -33,9 +35,12 @@ pub(super) async fn run(services: &Services) {
     let mut interval = INTERVAL_MIN;
     loop {
         tokio::time::sleep(interval).await;
-        interval = INTERVAL_MAX.min(interval * 2);
+        let users = services.auth.users().await.unwrap_or_default();
+        let least = PAUSE_PER_USER.saturating_mul(users.len().try_into().unwrap_or(u32::MAX));
+        interval = (interval * 2).max(least).min(INTERVAL_MAX);
 
-        for listed in services.auth.users().await.unwrap_or_default() {
+        for listed in users {
+            tokio::task::coop::consume_budget().await;
             let id = account_id(&listed.account);
             let is_known = examined.contains(&id) || services.directory.catalog.read().get(id).is_some();
             if is_known || services.is_moving_or_remote(id) {

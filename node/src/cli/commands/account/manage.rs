@@ -76,19 +76,22 @@ pub(crate) struct ListArgs {
 }
 
 pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, AdminError> {
-    let row = |entry: &AccountEntry| {
+    let row = |entry: AccountEntry| {
         let used = if entry.used { "yes" } else { "no" };
         let has_user = entry.has_user.map_or("unknown", |has_user| if has_user { "yes" } else { "no" });
-        [&entry.user, &entry.account, used, entry.home.as_deref().unwrap_or_default(), has_user]
-            .map(str::to_owned)
-    };
-    let text = |entries: &Vec<_>| {
-        table(["USER", "ACCOUNT", "USED", "HOME", "HAS USER"], &entries.iter().map(row).collect::<Vec<_>>())
+        [entry.user, entry.account, used.to_owned(), entry.home.unwrap_or_default(), has_user.to_owned()]
     };
 
     let operation = ListAccounts { user: args.user, after: args.after, limit: args.limit };
     let AccountList { entries, failure } = operation.list(context).await?;
-    context.respond(text(&entries), serde_json::json!(entries)).await?;
+    // The list can be long, so only the form that is printed is built.
+    if context.json {
+        context.out.value(&serde_json::json!(entries)).await?;
+    } else {
+        let heading = ["USER", "ACCOUNT", "USED", "HOME", "HAS USER"];
+        let text = table(heading, &Vec::from_iter(entries.into_iter().map(row)));
+        context.out.print(text).await?;
+    }
 
     let Some(failure) = failure else { return Ok(Exit::Ok) };
     context.warn(&failure).await?;

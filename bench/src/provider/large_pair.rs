@@ -16,7 +16,7 @@ use nfs_compat::DiskFs;
 use testkit::proxy::Proxy;
 use testkit::wait;
 
-use super::many_accounts::wait_until_agreed;
+use super::many_accounts::{metric, wait_until_agreed};
 use super::nodes::{Deployment, DeploymentKind, run_at};
 use super::{TIME_LIMIT, deliver};
 
@@ -26,7 +26,8 @@ const USERS: [u64; 2] = [100_000, 1_000_000];
 /// The time in which a stream ends.
 const SETTLING: Duration = Duration::from_secs(35);
 const IDLE: Duration = Duration::from_secs(20);
-const SCRAPES: u32 = 20;
+const RESTING_POLL: Duration = Duration::from_secs(5);
+const SCRAPES: u32 = 100;
 const CATALOG_BATCH: usize = 50_000;
 
 pub(crate) fn measure(place: &Path, users: Option<u64>) -> Result<()> {
@@ -74,6 +75,7 @@ fn measure_at(place: &Path, users: usize) -> Result<()> {
     pair.step("Link cut: a message for a hundredth", 1, |deployment| {
         deliver(deployment, behind, users).map(drop)
     })?;
+    wait_until_resting(&pair.deployment)?;
     pair.idle("Link cut: ")?;
 
     pair.deployment.links().iter().for_each(Proxy::heal);
@@ -129,6 +131,17 @@ fn wait_until_well(deployment: &Deployment) -> Result<()> {
     wait::until(TIME_LIMIT, || run_at(deployment.node(0), "check").ok())
         .context("the pair is not well")
         .map(drop)
+}
+
+/// An account counts as in use for five minutes after a delivery.
+fn wait_until_resting(deployment: &Deployment) -> Result<()> {
+    let node = deployment.node(0);
+    let is_resting = || {
+        std::thread::sleep(RESTING_POLL);
+        (metric(node, "roost_accounts_resting").ok()? >= metric(node, "roost_accounts_owned").ok()?)
+            .then_some(())
+    };
+    wait::until(TIME_LIMIT, is_resting).context("the accounts do not rest")
 }
 
 /// Adds accounts that have no home yet.

@@ -121,7 +121,7 @@ pub(super) fn wait_until_agreed(deployment: &Deployment) -> Result<()> {
     })
 }
 
-fn metric(node: &Server, name: &str) -> Result<u64> {
+pub(super) fn metric(node: &Server, name: &str) -> Result<u64> {
     let page = testkit::http::get(node.ports().admin_http, "/metrics", None, TIME_LIMIT)?;
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     Ok(value.with_context(|| format!("no metric {name}"))?.parse()?)

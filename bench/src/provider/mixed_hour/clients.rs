@@ -87,7 +87,11 @@ fn poll(node: Addresses, number: usize, _: &mut Vec<Imap>) -> Result<()> {
 }
 
 fn tidy(node: Addresses, number: usize, _: &mut Vec<Imap>) -> Result<()> {
-    let mut imap = node.ports.imap(skewed(number, USERS))?;
+    keep_newest(node, skewed(number, USERS))
+}
+
+fn keep_newest(node: Addresses, account: usize) -> Result<()> {
+    let mut imap = node.ports.imap(account)?;
     let exists = imap.select("INBOX")?.exists;
     run_command(&mut imap, "FETCH * BODY[]")?;
     if exists > KEPT_MESSAGES {
@@ -118,5 +122,7 @@ fn idle(node: Addresses, number: usize, sessions: &mut Vec<Imap>) -> Result<()> 
 }
 
 fn bystander(node: Addresses, number: usize, _: &mut Vec<Imap>) -> Result<()> {
-    deliver_and_read(node.ports, USERS + number % BYSTANDERS, &format!("round {number}."))
+    let account = USERS + number % BYSTANDERS;
+    deliver_and_read(node.ports, account, &format!("round {number}."))?;
+    keep_newest(node, account)
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use jepsen::server::raise_file_limit;
+use jepsen::server::{Server, raise_file_limit};
 
 use super::deliver;
 use super::many_accounts::wait_until_agreed;
@@ -34,6 +34,7 @@ pub(crate) fn measure(place: &Path, length: Duration) -> Result<()> {
     raise_file_limit()?;
     let mut deployment = Deployment::prepare(place, DeploymentKind::ThreeNodesAndPeer, USERS + BYSTANDERS)?;
     let nodes = add_jmap_and_backups(&deployment)?;
+    deployment.all_nodes().iter().try_for_each(limit_activity)?;
     deployment.restart()?;
     wait_until_agreed(&deployment)?;
     deliver(&deployment, &Vec::from_iter(0..USERS), 0)?;
@@ -81,6 +82,13 @@ fn add_jmap_and_backups(deployment: &Deployment) -> Result<Vec<Addresses>> {
         nodes.push(Addresses { ports: node.ports(), jmap });
     }
     Ok(nodes)
+}
+
+/// The record of activity would take half a day to reach its default limit.
+fn limit_activity(node: &Server) -> Result<()> {
+    let config = fs::read_to_string(node.config_path())?;
+    let section = if config.contains("[log]\n") { config } else { config + "[log]\n" };
+    Ok(fs::write(node.config_path(), section.replacen("[log]\n", "[log]\nactivity = '1M'\n", 1))?)
 }
 
 /// Does the operator's part, and prints each sample.

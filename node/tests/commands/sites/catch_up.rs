@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use serde_json::Value;
 
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::fixtures::nodes::user;
@@ -57,6 +58,32 @@ fn a_returning_peer_catches_up_through_a_window_while_new_mail_goes_first() {
     b.start_again();
     eventually("the peer has caught up", || a.peer_status()["behind"][0].is_null().then_some(()));
     assert_eq!(b.inbox_count(&users[WINDOW + 29]), 1);
+}
+
+/// The verdict then has the summary of the last measurement.
+#[test]
+fn the_verdict_follows_the_lag_of_more_accounts_than_it_visits() {
+    let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
+    let users: Vec<_> = (0..110).map(user).collect();
+    let listed: String = users.iter().map(|user| format!("{user}:{{PLAIN}}secret\n")).collect();
+    a.set_users(&listed);
+    b.set_users(&listed);
+    let link = || {
+        let health: Value = serde_json::from_str(&a.roost(&["check", "--json"]).stdout).unwrap();
+        health["nodes"][0]["sites"][0].clone()
+    };
+    let lag_s = || link()["lag_seconds"].as_f64().unwrap();
+
+    b.stop();
+    a.wait_for_peers(false);
+    deliver_to_all(&a, &users);
+    let first = eventually("a lag", || Some(lag_s()).filter(|lag_s| *lag_s > 0.0));
+    eventually("the lag grows", || (lag_s() > first + 1.0).then_some(()));
+    assert_eq!(link()["has_sent_all"], false);
+
+    b.start_again();
+    eventually("the lag is gone", || (link()["has_sent_all"] == true && lag_s() == 0.0).then_some(()));
+    assert_eq!(b.inbox_count(&users[109]), 1);
 }
 
 #[test]

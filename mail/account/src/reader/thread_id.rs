@@ -5,9 +5,13 @@
 
 use message::Subject;
 use message::header::fields_named;
-use model::MessageId;
+use model::{MailboxId, MessageId};
+use store::parallel::{THREADS_MAX, map_within};
 
+use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
+use crate::reader::{ReadError, Reader};
+use crate::snapshot::MessageView;
 
 /// The first identifier in the first of these fields that has one stands for the thread's root.
 const ROOT_FIELDS: [&str; 3] = ["references", "in-reply-to", "message-id"];
@@ -27,6 +31,27 @@ impl ThreadRule {
     pub fn thread_of(self, message: MessageId, internal_date: i64, header: &[u8]) -> ThreadId {
         let is_new = self.all_markers_from_s.is_some_and(|from| from <= internal_date);
         ThreadId::of(message, header, if is_new { Subject::in_any_language } else { Subject::of })
+    }
+}
+
+impl Reader {
+    /// The thread of each message, for a caller that stores the results. Headers that it has to read are not cached: with
+    /// a record for every message, the cache would cost more to open than the few that a client shows.
+    pub fn threads(
+        &self,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &[MessageView],
+    ) -> Vec<Result<ThreadId, ReadError>> {
+        let wanted = ThreadId::fields();
+        let mut known = self.lookup_cached(now, messages, wanted).0.into_iter();
+        let cached = std::iter::repeat_with(|| known.next()??.header(wanted));
+        let headers: Vec<_> = messages.iter().zip(cached).collect();
+
+        map_within(THREADS_MAX, &headers, 0, |(message, cached)| {
+            let header = self.header_or_read(cached.clone(), mailbox, message)?;
+            Ok(self.thread_rule.thread_of(message.message, message.internal_date, &header))
+        })
     }
 }
 

@@ -69,17 +69,15 @@ impl ThreadTable {
         }
 
         let unknown: Vec<MessageView> = gaps.iter().map(|at| messages[*at].clone()).collect();
-        let reader = host.reader()?;
-        let headers = reader.headers(host.now(), mailbox, &unknown, ThreadId::fields());
-        for (at, header) in gaps.into_iter().zip(headers) {
-            let id = messages[at].message;
-            let thread = match header {
-                Ok(header) => reader.thread_rule.thread_of(id, messages[at].internal_date, &header),
+        let read = host.reader()?.threads(host.now(), mailbox, &unknown);
+        for (at, thread) in gaps.into_iter().zip(read) {
+            let thread = match thread {
+                Ok(thread) => thread,
                 Err(error @ ReadError::Unavailable(_)) => return Err(error.into()),
                 Err(ReadError::Gone | ReadError::Failed(_)) => continue,
             };
             threads[at] = Some(thread);
-            self.0.lock().recent.insert(id, thread);
+            self.0.lock().recent.insert(messages[at].message, thread);
         }
         Ok(threads)
     }

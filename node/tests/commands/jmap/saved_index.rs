@@ -115,6 +115,25 @@ fn an_index_with_changes_that_the_account_has_lost_is_not_used() {
 }
 
 #[test]
+fn a_saved_index_moves_with_the_home_of_a_renamed_account() {
+    let mut server = start_with_large_inbox(Node::prepare());
+    let first = screen(&server);
+    let saved = stamp(&server.node.path(INDEX)).unwrap();
+
+    let renamed = "lovelace@example.org";
+    server.node.roost(&["account", "rename", ADA, renamed]).ok();
+    server.node.set_users(format!("{renamed}:{{PLAIN}}secret::::::\n"));
+    // The move ends the user's sessions.
+    let moved = server.node.path(&INDEX.replace("/ada/", "/lovelace/"));
+    eventually("the home has moved", || stamp(&moved));
+    server.node.stop();
+    server.node.start_again();
+
+    assert_eq!(screen_of(Jmap::login(server.address, renamed, "secret", TIMEOUT).unwrap()), first);
+    assert_eq!(stamp(&moved), Some(saved));
+}
+
+#[test]
 fn the_next_owner_uses_the_saved_index() {
     let user = user(0);
     let mut nodes = Nodes::prepare(3, 3, 1);

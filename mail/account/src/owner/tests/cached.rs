@@ -114,6 +114,23 @@ fn sort_thread_and_header_search_share_cached_fields() {
 }
 
 #[test]
+fn thread_ids_use_the_cache_but_do_not_fill_it() {
+    let inbox = Inbox::of(&numbered(150));
+    let threads = || {
+        let mut found = Vec::new();
+        let files = inbox.files_for(|reader, mailbox, messages| {
+            found.extend(reader.threads(inbox.world.now, mailbox, messages).into_iter().map(Result::unwrap));
+        });
+        (found, files)
+    };
+
+    let (from_files, files) = threads();
+    assert_eq!((from_files.len(), files), (150, 150));
+    assert_eq!(inbox.fetch(crate::ThreadId::fields()), 150);
+    assert_eq!(threads(), (from_files, 0));
+}
+
+#[test]
 fn large_structures_are_fetched_in_rounds_of_bounded_memory() {
     // The records of the first size fit into the cache, and those of the second do not.
     for (parts, count) in [(500, 40), (3000, 8)] {

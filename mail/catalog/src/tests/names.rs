@@ -81,6 +81,18 @@ fn a_name_never_falls_back_to_an_account_that_has_lost_it() {
 }
 
 #[test]
+fn a_replaced_row_no_longer_counts_as_memory() {
+    let mut changed = Table::default();
+    create(&mut changed, "ada", 1);
+    delete(&mut changed, "ada", 2);
+    create(&mut changed, "ada", 3);
+
+    let mut fresh = Table::default();
+    fresh.merge(changed.entry(&name("ada")));
+    assert_eq!(changed.heap_bytes(), fresh.heap_bytes());
+}
+
+#[test]
 fn many_accounts_are_listed_in_order_and_take_at_most_200_bytes_each() {
     // Just above a power of two, the vector of rows wastes the most.
     const ACCOUNTS: usize = 2053;

@@ -71,8 +71,9 @@ pub(crate) async fn admit(
         return Err(Declined::Unavailable("a forwarded command must target exactly one user".into()));
     };
 
+    let is_local = routing::is_local(&context.running, &record).await;
     let version = *context.running.services.router.version().borrow();
-    if routing::is_local(&context.running, &record) { Ok(()) } else { Err(Declined::NotOwner(version)) }
+    if is_local { Ok(()) } else { Err(Declined::NotOwner(version)) }
 }
 
 /// Waits for the next event of a command that runs on `node`. Fails if either end disconnects.

@@ -171,7 +171,7 @@ async fn step_at_owner(
     output: &MergedOutput,
     step: Step<'_, '_, Exit>,
 ) -> Result<Exit, AdminError> {
-    if routing::is_local(&context.running, &record) {
+    if routing::is_local(&context.running, &record).await {
         return step(record).await;
     }
 

@@ -48,7 +48,7 @@ impl AdminContext {
         operation: &O,
     ) -> Result<O::Reply, AdminError> {
         let call = forwarded_call(wire::for_user(operation, &user.name)?);
-        if is_local(&self.running, &user.record) {
+        if is_local(&self.running, &user.record).await {
             return operation.run(self, user).await;
         }
 
@@ -147,8 +147,11 @@ fn ask<'a>(running: &'a NodeContext, node: u8, call: &'a Call) -> BoxFuture<'a, 
     })
 }
 
-pub fn is_local(running: &NodeContext, record: &UserRecord) -> bool {
-    running.services.router.owner(account_id(&record.account)) == OwnerNode::Local
+/// Waits for the end of a handover of the account, during which it cannot be opened.
+pub async fn is_local(running: &NodeContext, record: &UserRecord) -> bool {
+    let account = account_id(&record.account);
+    running.services.departures.wait_for_handover(account.bucket()).await;
+    running.services.router.owner(account) == OwnerNode::Local
 }
 
 /// Where a command was admitted.
@@ -165,7 +168,7 @@ pub fn begin<'a>(
     call: &'a Call,
 ) -> BoxFuture<'a, Result<CommandPlacement, AdminError>> {
     Box::pin(async move {
-        if is_local(running, record) {
+        if is_local(running, record).await {
             return Ok(CommandPlacement::Local);
         }
 

@@ -62,6 +62,7 @@ fn exercise(file: usize, block: usize, noise: &[u8]) -> Result<(), Box<dyn std::
         },
         state: &AccountState::new(account.id, SiteId::try_from(0)?),
         guids: b"",
+        id_rules: Default::default(),
         bodies: &TEXTS.map(|text| ListedBody { id: body_id(text), save_date: 0 }),
         if_diverged: IfDiverged::Save,
     };

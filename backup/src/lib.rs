@@ -29,7 +29,7 @@ pub use check::{Checked, LostBody};
 pub use directory::{Directory, Reserve};
 pub use error::{Error, Result};
 pub use keep::Keep;
-pub use manifest::{Backup, Chosen, Description, ListedBody, Protection, RESTORED_AT, Summary};
+pub use manifest::{Backup, Chosen, Description, IdRules, ListedBody, Protection, RESTORED_AT, Summary};
 pub use names::{AccountKey, FileId};
 pub use pack::BodyId;
 pub use prune::{PruneRules, Pruned};

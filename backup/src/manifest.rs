@@ -1,7 +1,7 @@
 //! Manifests. Each is one backup of one account, and needs bodies but no particular packs.
 //!
-//! Its values are the history, the summary, the bodies, the adopted GUIDs, the state and, except in release 0.3.0, a
-//! [`PackList`]. They are stored with bincode, so their fields must keep their order.
+//! Its values are the history, the summary, the bodies, the adopted GUIDs, the state, a [`PackList`] (since release
+//! 0.4.0) and the [`IdRules`] (since 0.5.0). They are stored with bincode, so their fields must keep their order.
 
 use std::time::Duration;
 
@@ -61,6 +61,13 @@ pub struct Protection {
     pub retention: Duration,
 }
 
+/// The settings on which the ids of the saved messages depend. The default is how release 0.3.0 made them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdRules {
+    /// The internal date from which the reply markers of all languages count for thread ids.
+    pub all_markers_from_s: Option<i64>,
+}
+
 /// What the caller says about the account that it saves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
@@ -115,6 +122,8 @@ pub struct Backup {
     pub state: AccountState,
     /// [`SaveRequest::guids`].
     pub guids: Vec<u8>,
+    /// `None` if release 0.4.0 made the backup. It has them only in [its settings](Repository::find_settings).
+    pub id_rules: Option<IdRules>,
     /// The bodies that were saved, sorted by id.
     pub saved: Vec<ListedBody>,
     /// The bodies that the site could not supply, sorted by id. Another backup may have saved them.
@@ -138,6 +147,7 @@ pub(crate) struct Manifest {
 pub(crate) struct ManifestRest {
     pub guids: Vec<u8>,
     pub packs: PackList,
+    pub id_rules: Option<IdRules>,
 }
 
 impl Manifest {
@@ -160,19 +170,35 @@ impl Manifest {
         let guids = self.reader.value()?;
         self.reader.skip_value()?;
 
-        let has_packs = self.reader.offset < self.reader.file.size;
-        let packs = if has_packs { self.reader.value()? } else { PackList::default() };
+        let packs = if self.has_more() { self.reader.value()? } else { PackList::default() };
+        let id_rules = self.has_more().then(|| self.reader.value()).transpose()?;
         self.reader.skip_rest()?;
-        Ok(ManifestRest { guids, packs })
+        Ok(ManifestRest { guids, packs, id_rules })
+    }
+
+    fn has_more(&self) -> bool {
+        self.reader.offset < self.reader.file.size
+    }
+
+    /// Reads on from the end of the state.
+    fn id_rules(&mut self) -> Result<Option<IdRules>> {
+        if !self.has_more() {
+            return Ok(Some(IdRules::default()));
+        }
+        self.reader.skip_value()?;
+        self.has_more().then(|| self.reader.value()).transpose()
     }
 
     fn into_backup(mut self) -> Result<Backup> {
         let guids = self.reader.value()?;
         let state = self.reader.value()?;
+        // Damage after the state must not cost the backup.
+        let id_rules = if_readable(self.id_rules())?.flatten();
         Ok(Backup {
             summary: self.summary,
             state,
             guids,
+            id_rules,
             saved: self.bodies.saved,
             unsaved: self.bodies.unsaved,
         })
@@ -196,6 +222,7 @@ impl Manifest {
         file.value(&request.guids)?;
         file.value(request.state)?;
         file.value(packs)?;
+        file.value(&request.id_rules)?;
         file.finish()
     }
 }

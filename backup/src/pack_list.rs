@@ -1,4 +1,4 @@
-//! The last value of a manifest: which packs had its bodies. It spares the next backup the indexes of those packs.
+//! A value of a manifest: which packs had its bodies. It spares the next backup the indexes of those packs.
 //!
 //! It is only a hint. A pack that has gone, has another size or is new is treated as if there were no list.
 

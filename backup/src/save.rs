@@ -11,7 +11,7 @@ use model::{AccountState, ContentId};
 use store::body::Body;
 
 use crate::error::if_readable;
-use crate::manifest::{BodyList, History, Manifest};
+use crate::manifest::{BodyList, History, IdRules, Manifest};
 use crate::pack::{PackWriter, Part};
 use crate::pack_list::{KnownPacks, PackList};
 use crate::repack::SETTLED_US;
@@ -29,6 +29,7 @@ pub struct SaveRequest<'a> {
     pub state: &'a AccountState,
     /// The GUIDs that a previous server gave the messages, as [`store::dovecot::Guids::read_lines`] returns them.
     pub guids: &'a [u8],
+    pub id_rules: IdRules,
     /// The bodies of all messages, in the order in which to read them. Include those that the site has lost, so that
     /// their earlier copies stay. If an id repeats, the later ones are opened only if the first is unreadable.
     pub bodies: &'a [ListedBody],
@@ -110,11 +111,13 @@ impl Repository {
         let id = FileId { sequence, time_us: request.time_us, tag: rand::random() };
 
         let mut guids = None;
+        let mut id_rules = None;
         let mut known = KnownPacks::new();
         if let Some(last) = last.as_mut().filter(|last| last.key() == self.cipher.key())
             && let Some(rest) = if_readable(last.verify_rest())?
         {
             guids = Some(rest.guids);
+            id_rules = rest.id_rules;
             known = rest.packs.into_known(&last.bodies);
         }
 
@@ -145,6 +148,7 @@ impl Repository {
             && last.summary.description == request.description
             && last.bodies == bodies
             && guids.as_deref() == Some(request.guids)
+            && id_rules.is_none_or(|rules| rules == request.id_rules)
         {
             saved.summary = last.summary;
             saved.is_new = false;

@@ -2,6 +2,7 @@
 //!
 //! They are not encrypted, because they say which keys the rest needs.
 
+use crate::error::if_readable;
 use crate::{Error, Repository, Result};
 
 const SETTINGS: &str = "settings";
@@ -18,13 +19,15 @@ struct SettingsFile {
 }
 
 impl Repository {
-    fn newest_settings_file(&self) -> Result<Option<SettingsFile>> {
+    /// Oldest first.
+    fn settings_files(&self) -> Result<Vec<SettingsFile>> {
         let parse = |(name, size): (String, u64)| {
             let (time, checksum) = name.split_once('-')?;
             Some(SettingsFile { time_us: time.parse().ok()?, checksum: checksum.to_owned(), size, name })
         };
-        let files = self.tree.list(SETTINGS)?.files.into_iter().filter_map(parse);
-        Ok(files.max_by_key(|file| file.time_us))
+        let mut files: Vec<_> = self.tree.list(SETTINGS)?.files.into_iter().filter_map(parse).collect();
+        files.sort_by_key(|file| file.time_us);
+        Ok(files)
     }
 
     fn read_settings_file(&self, file: &SettingsFile) -> Result<Vec<u8>> {
@@ -35,11 +38,21 @@ impl Repository {
 
     /// The newest settings. A backup of release 0.3.0 has none.
     pub fn settings(&self) -> Result<Option<Vec<u8>>> {
-        self.newest_settings_file()?.map(|file| self.read_settings_file(&file)).transpose()
+        self.settings_files()?.pop().map(|file| self.read_settings_file(&file)).transpose()
+    }
+
+    /// What `read` finds in the newest sound settings in which it finds anything.
+    pub fn find_settings<T>(&self, read: impl Fn(&[u8]) -> Option<T>) -> Result<Option<T>> {
+        for file in self.settings_files()?.iter().rev() {
+            if let Some(found) = if_readable(self.read_settings_file(file))?.and_then(|bytes| read(&bytes)) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
     }
 
     pub fn write_settings(&self, settings: Vec<u8>, now_us: u64) -> Result<()> {
-        let newest = self.newest_settings_file()?;
+        let newest = self.settings_files()?.pop();
         if newest
             .as_ref()
             .is_some_and(|file| self.read_settings_file(file).is_ok_and(|saved| saved == settings))

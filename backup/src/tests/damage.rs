@@ -14,19 +14,20 @@ fn a_change_of_any_byte_and_a_cut_at_any_length_are_found() {
     for (path, bytes) in files {
         let check =
             || if path.starts_with(RUNS) { site.repository.check_runs().unwrap() } else { site.check() };
-        let mut whole_cuts = 0;
+        let mut rules = Vec::new();
         for at in 0..bytes.len() {
             site.flip(&path, at as u64);
             assert!(check().is_damaged(), "byte {at} of {path}");
             site.put(&path, bytes[..at].to_vec());
             if !check().is_damaged() {
-                whole_cuts += 1;
+                rules.push(site.repository.choose(site.account(), None).unwrap().backup.unwrap().id_rules);
                 site.assert_restores();
             }
             site.put(&path, bytes.clone());
         }
-        // Without its list of packs, a manifest is one of release 0.3.0.
-        assert_eq!(whole_cuts, usize::from(path.contains("manifest")), "{path}");
+        // Without its last two values, a manifest is one of release 0.3.0, and without the last one of 0.4.0.
+        let expected = if path.contains("manifest") { vec![Some(IdRules::default()), None] } else { vec![] };
+        assert_eq!(rules, expected, "{path}");
         assert!(!check().is_damaged());
     }
 }

@@ -162,6 +162,7 @@ impl Site {
             description,
             state: &self.state,
             guids: b"extra",
+            id_rules: IdRules::default(),
             bodies: &bodies,
             if_diverged: self.if_diverged,
         };

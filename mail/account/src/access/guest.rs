@@ -13,6 +13,7 @@ use model::rights::{AccessList, AclPrincipal, Right, Rights};
 use model::{MailboxId, MailboxName};
 
 use super::{InboxName, SeenFlag, SharedAccount, Sharing};
+use crate::snapshot::metadata::Metadata;
 use crate::snapshot::{MailboxEntry, MailboxView, Snapshot};
 
 /// Why a guest accesses the account.
@@ -119,13 +120,16 @@ impl Guest {
             mailboxes.insert(name, entry);
         }
 
+        let mut metadata: Metadata = metadata.into_iter().collect();
+        metadata.thread_rule = whole.metadata.thread_rule;
+
         self.announced = whole.subscriptions.iter().filter(|name| self.is_guest_mailbox(name)).count();
         Arc::new(Snapshot {
             epoch: whole.epoch,
             lsn: whole.lsn,
             mailboxes: mailboxes.into_iter().collect(),
             subscriptions: Arc::clone(&self.subscribed),
-            metadata: Arc::new(metadata.into_iter().collect()),
+            metadata: Arc::new(metadata),
             access: Arc::clone(&whole.access),
             last_own: whole.last_own,
             unadopted: whole.unadopted.clone(),

@@ -7,12 +7,15 @@ use store::spool::Spooled;
 
 use super::Request;
 use super::replication::SyncRequest;
+use crate::reader::thread_id::ThreadRule;
 
 #[derive(Clone, Debug)]
 pub enum Reinstate {
     /// Merges `saved` into an account that began anew since, and skips the numbers that may have been used after
     /// `newest`, which is the account's last backup. Does nothing if the account has the history of `saved` already.
-    State { saved: Arc<AccountState>, newest: Arc<AccountState> },
+    ///
+    /// The messages keep the thread ids that `thread_rule` gave them. If that is unknown, this site's rule applies.
+    State { saved: Arc<AccountState>, newest: Arc<AccountState>, thread_rule: Option<ThreadRule> },
     /// Stores the GUIDs that a previous server gave the messages, as [`store::dovecot::Guids::read_lines`] returns them.
     Guids(Arc<[u8]>),
     /// Stores these bodies. Where the account has one, it is taken for damaged and is replaced.

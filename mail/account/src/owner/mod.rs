@@ -36,6 +36,7 @@ use model::{
     BodyLocation, Dot, EntryId, MailboxId, MailboxName, ModSeq, Op, Record, ReplicaId, SiteId, Stamp,
     VersionVector,
 };
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use store::dovecot::MboxFile;
@@ -66,6 +67,7 @@ use crate::owner::replica::uid_home::SiteActivity;
 use crate::owner::state::AccountImage;
 use crate::owner::state::error::ImageError;
 use crate::reader::source::BodySource;
+use crate::reader::thread_id::ThreadRule;
 use crate::snapshot::{Snapshot, VisibleVersion};
 
 pub use crate::api::now::Now;
@@ -97,6 +99,8 @@ pub struct Owner {
     adoption: AdoptionState,
     /// The store as readers see it.
     bodies: Arc<BodySource>,
+    /// The rule in force, which readers share.
+    thread_rule: Arc<Mutex<ThreadRule>>,
     conversion: Option<Box<admin::convert::RunningConversion>>,
     /// Why the owner has stopped, if it has.
     broken: Option<&'static str>,
@@ -230,6 +234,7 @@ impl Owner {
             },
             adoption: AdoptionState::default(),
             bodies: BodySource::new(Arc::clone(&setup.format)),
+            thread_rule: Arc::new(Mutex::new(setup.limits.thread_rule)),
             conversion: None,
             setup,
             image,
@@ -452,6 +457,8 @@ impl Owner {
         self.image.view_builder.follow(&self.image.state, &self.setup.users);
         let at = (self.setup.fencing.epoch, self.log.lsn());
         self.snapshot = self.image.view_builder.snapshot(&self.image.state, at, self.log.modseq());
+        *self.thread_rule.lock() =
+            self.snapshot.metadata.thread_rule.unwrap_or(self.setup.limits.thread_rule);
         self.setup.messages.store(self.snapshot.messages, std::sync::atomic::Ordering::Relaxed);
     }
 

@@ -90,7 +90,7 @@ impl Owner {
             self.setup.cache.clone(),
             Arc::clone(&self.recovery.suspects.read_failures),
             self.setup.limits.accents,
-            self.setup.limits.thread_rule,
+            Arc::clone(&self.thread_rule),
         )
     }
 

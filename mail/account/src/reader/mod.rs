@@ -93,7 +93,8 @@ pub struct Reader {
     attachments: Option<Arc<dyn attachments::AttachmentTexts>>,
     searcher: Option<std::sync::Weak<()>>,
     accents: Accents,
-    pub thread_rule: thread_id::ThreadRule,
+    /// The owner keeps it current.
+    thread_rule: Arc<Mutex<thread_id::ThreadRule>>,
 }
 
 /// Finds the real mailbox of a message in a virtual one.
@@ -113,7 +114,7 @@ impl Reader {
         cache: Option<Arc<FieldCache>>,
         read_failures: Arc<ReadFailures>,
         accents: Accents,
-        thread_rule: thread_id::ThreadRule,
+        thread_rule: Arc<Mutex<thread_id::ThreadRule>>,
     ) -> Self {
         Self {
             bodies,

@@ -79,6 +79,7 @@ impl Reader {
         let prepared = PreparedQuery::of(query, self.accents);
         let headers = self.cached_headers(now, mailbox, messages, prepared.fields());
         let each: Vec<_> = messages.iter().zip(headers).collect();
+        let thread_rule = self.thread_rule();
         let holds = |(message, header): &(&MessageView, Result<Option<Bytes>, ReadError>)| {
             let searcher = self.searcher.as_ref();
             check_waiting(searcher)?;
@@ -86,17 +87,8 @@ impl Reader {
             let header = &self.header_or_read(header.clone()?, mailbox, message)?;
             let open = &mut || self.window(mailbox, message);
             let attachments = self.attachments.as_deref();
-            Search {
-                open,
-                message,
-                header,
-                searcher,
-                attachments,
-                extracted: None,
-                thread_rule: self.thread_rule,
-                whole: None,
-            }
-            .is_match(&prepared)
+            Search { open, message, header, searcher, attachments, extracted: None, thread_rule, whole: None }
+                .is_match(&prepared)
         };
 
         if prepared.cost() < WHOLE_MESSAGE {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use model::{AccountState, MailboxId};
 use rpds::RedBlackTreeMapSync;
 
+use crate::reader::thread_id::ThreadRule;
 use crate::snapshot::legacy_metadata::LegacyMetadata;
 
 /// Maximum length of an entry name.
@@ -110,6 +111,8 @@ pub struct Metadata {
     pub legacy: LegacyMetadata,
     pub app_passwords: Values,
     pub jmap: Values,
+    /// The rule that this account has instead of the site's.
+    pub thread_rule: Option<ThreadRule>,
 }
 
 /// Values by name.
@@ -135,6 +138,7 @@ impl Metadata {
             };
             self.app_passwords = below(APP_PASSWORD);
             self.jmap = below(JMAP);
+            self.thread_rule = ThreadRule::own(state);
         }
     }
 

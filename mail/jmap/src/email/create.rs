@@ -155,7 +155,7 @@ impl Account {
             self.copy_new(id, (filing.first, entry), &filing.others).await?;
         }
 
-        let rule = self.host.reader().map_err(|refused| Error::from(refused).partly_done())?.thread_rule;
+        let rule = self.host.reader().map_err(|refused| Error::from(refused).partly_done())?.thread_rule();
         let thread = rule.thread_of(id, received, &header).to_string();
         Ok(json!({ "id": id.to_string(), "blobId": message_blob(id), "threadId": thread, "size": size }))
     }

@@ -235,6 +235,7 @@ impl Imap {
         let held = Arc::clone(&selected.held);
         let read_only = selected.read_only;
         let condstore = self.user.as_ref().is_some_and(|user| user.condstore);
+        let own_rule = self.user.as_ref().and_then(|user| user.snapshot.metadata.thread_rule);
         let may_set_seen = !read_only && self.rights_in(held.id).contains(Right::Seen);
         let sets_seen = may_set_seen && items.iter().any(FetchItem::sets_seen);
 
@@ -246,7 +247,7 @@ impl Imap {
                 changed_since.is_some(),
                 condstore,
                 self.has_mode(super::Modes::UID_ONLY),
-                self.options.thread_rule,
+                own_rule.unwrap_or(self.options.thread_rule),
             ),
             changed_since: changed_since.map(ClientModSeq::modseq),
             sets_seen,

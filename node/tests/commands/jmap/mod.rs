@@ -10,6 +10,7 @@ mod mailboxes;
 mod proxy;
 mod push;
 mod reading;
+mod restored_threads;
 mod roaming;
 mod saved_index;
 mod sending;

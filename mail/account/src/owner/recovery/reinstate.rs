@@ -31,6 +31,7 @@ use crate::owner::persist::commit::CommitFailure;
 use crate::owner::recovery::journal_loss::UID_HIGH;
 use crate::owner::replica::outbound::OutboundBuffer;
 use crate::owner::{Now, Owner};
+use crate::reader::thread_id::{OWN_RULE, ThreadRule};
 use crate::snapshot::metadata::{APP_PASSWORD, PUSH_SUBSCRIPTION};
 
 /// The incarnations that the lost site is assumed to have begun after its backup.
@@ -43,7 +44,9 @@ const MAILBOXES_SKIPPED: u64 = 1024;
 impl Owner {
     pub(crate) fn reinstate(&mut self, now: Now, step: Reinstate) -> Result<SyncReply, Refused> {
         match step {
-            Reinstate::State { saved, newest } => self.reinstate_state(now, &saved, &newest)?,
+            Reinstate::State { saved, newest, thread_rule } => {
+                self.reinstate_state(now, &saved, &newest, thread_rule)?
+            }
             Reinstate::Guids(lines) => Guids::save_lines(&*self.setup.fs, &self.setup.home, &lines)
                 .map_err(|error| refused_by_disk(&error))?,
             Reinstate::Bodies(bodies) => return self.replace_bodies(now, bodies),
@@ -57,6 +60,7 @@ impl Owner {
         now: Now,
         saved: &AccountState,
         newest: &AccountState,
+        thread_rule: Option<ThreadRule>,
     ) -> Result<(), Refused> {
         if saved.account() != self.setup.account {
             return Err(Refused::Unavailable("the backup is that of another account".to_owned()));
@@ -72,7 +76,8 @@ impl Owner {
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         self.commit_now(now)?;
 
-        if let Err(refused) = self.merge_saved(now, saved, newest).and_then(|()| self.commit_merge(now)) {
+        let merged = self.merge_saved(now, saved, newest, thread_rule);
+        if let Err(refused) = merged.and_then(|()| self.commit_merge(now)) {
             self.stop(&CommitFailure::NotStored { full: false, what: refused.to_string() });
             return Err(refused);
         }
@@ -92,7 +97,13 @@ impl Owner {
     }
 
     /// Changes only the image. The caller commits it.
-    fn merge_saved(&mut self, now: Now, saved: &AccountState, newest: &AccountState) -> Result<(), Refused> {
+    fn merge_saved(
+        &mut self,
+        now: Now,
+        saved: &AccountState,
+        newest: &AccountState,
+        thread_rule: Option<ThreadRule>,
+    ) -> Result<(), Refused> {
         let before = self.image.state.version().clone();
         let own: BTreeSet<EntryId> = self.image.state.entries().map(|(entry, _)| entry).collect();
         if self.has_no_peers() {
@@ -114,6 +125,8 @@ impl Owner {
 
         let age_ms = now.unix_ms().saturating_sub(newest.newest_stamp().unix_ms());
         self.keep_uidls(now, saved)?;
+        self.keep_thread_ids(now, saved, thread_rule.unwrap_or(self.setup.limits.thread_rule));
+        self.keep_special_uses(now, saved);
         self.keep_later_restrictions(now, saved, newest);
         for (id, _) in saved.mailboxes() {
             self.keep_later_acl_limits(now, id, saved, newest);
@@ -125,6 +138,38 @@ impl Owner {
         drop(self.take_records()?);
         self.image.links.clear();
         Ok(())
+    }
+
+    /// Gives the account a rule of its own if this site's would change a thread id.
+    fn keep_thread_ids(&mut self, now: Now, saved: &AccountState, rule: ThreadRule) {
+        if ThreadRule::own(&self.image.state).is_some() {
+            return;
+        }
+
+        let last_date = saved.entries().map(|(_, known)| known.header().internal_date).max();
+        if let Some(from) = last_date.and_then(|last| rule.date_to_keep(self.setup.limits.thread_rule, last))
+        {
+            let stamp = self.stamp(now);
+            let value = Some(from.to_string().into_bytes());
+            self.issue(stamp, Op::Metadata { mailbox: None, key: OWN_RULE.to_owned(), value });
+        }
+    }
+
+    /// The new account has the configured mailboxes already. They give up a special use that a saved mailbox has.
+    fn keep_special_uses(&mut self, now: Now, saved: &AccountState) {
+        let names = self.image.view_builder.names(&self.image.state).iter();
+        let existing = names.filter(|(_, named)| named.exists);
+        let uses = existing.filter_map(|(_, named)| Some((named.id, named.special_use?)));
+        let (of_saved, of_new): (Vec<_>, Vec<_>) = uses.partition(|(id, purpose)| {
+            saved.mailbox(*id).is_some_and(|known| known.special_use() == Some(*purpose))
+        });
+
+        for (mailbox, purpose) in of_new {
+            if of_saved.iter().any(|(_, taken)| *taken == purpose) {
+                let stamp = self.stamp(now);
+                self.issue(stamp, Op::SpecialUse { mailbox, purpose: None });
+            }
+        }
     }
 
     /// An older backup must neither revive an app password nor end a hold. No backup revives a push subscription.

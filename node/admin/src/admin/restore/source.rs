@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use account::Snapshot;
-use backup::{AccountKey, Backup, Bodies, BodyId, Chosen, ListedBody, Repository, Summary};
+use account::{Snapshot, ThreadRule};
+use backup::{AccountKey, Backup, Bodies, BodyId, Chosen, IdRules, ListedBody, Repository, Summary};
 use model::AccountState;
 use parking_lot::Mutex;
 use store::spool::{Spool, Spooled};
@@ -11,6 +11,7 @@ use store::spool::{Spool, Spooled};
 use super::report::{AccountRestored, time_text};
 use crate::admin::users::OpenAccount;
 use crate::admin::{AdminContext, AdminError, ErrorKind};
+use crate::settings::saved::SavedSettings;
 
 /// The limits of one commit.
 pub(super) const BATCH_MESSAGES: usize = 1000;
@@ -25,6 +26,7 @@ pub(super) struct Source {
     pub(super) snapshot: Arc<Snapshot>,
     /// [`Backup::guids`].
     pub(super) guids: Arc<[u8]>,
+    id_rules: Option<IdRules>,
     /// The bodies of its messages and its kept mail, sorted by id.
     listed: Vec<ListedBody>,
     problems: Vec<String>,
@@ -78,7 +80,7 @@ impl Source {
         let repository = repository.clone();
         blocking(context, move || {
             let mut problems = Vec::new();
-            let Backup { summary, state, guids, mut saved, unsaved } =
+            let Backup { summary, state, guids, id_rules, mut saved, unsaved } =
                 choose(&repository, account, at_us, &mut problems)?;
             saved.extend(unsaved);
             saved.sort_unstable_by_key(|body| body.id);
@@ -100,12 +102,24 @@ impl Source {
                 newest,
                 snapshot,
                 guids,
+                id_rules,
                 listed: saved,
                 problems,
                 bodies,
             }))
         })
         .await
+    }
+
+    /// The rule that gave the messages their thread ids, if the backup says so.
+    pub(super) async fn thread_rule(&self, context: &AdminContext) -> Result<Option<ThreadRule>, AdminError> {
+        let mut rules = self.id_rules;
+        if rules.is_none() {
+            let repository = repository(context).await?;
+            let find = move || Ok(repository.find_settings(SavedSettings::id_rules_of_0_4_0)?);
+            rules = blocking(context, find).await?;
+        }
+        Ok(rules.map(|IdRules { all_markers_from_s }| ThreadRule { all_markers_from_s }))
     }
 
     /// Whether the backup ought to have this body.

@@ -129,13 +129,14 @@ impl AccountRestore<'_> {
     }
 
     pub(super) async fn put_back(&mut self, pending: PendingBodies) -> Result<(), AdminError> {
+        let thread_rule = self.source.thread_rule(self.context).await?;
         let account = &self.one.account;
         account.set_restore_mark(RestoreMark::Begun(pending)).await.map_err(AdminError::try_again)?;
         self.one.services.sessions.kick(&account.user, "the account is being restored");
 
         let saved = Arc::clone(&self.source.state);
         let newest = Arc::clone(&self.source.newest);
-        account.request(Reinstate::State { saved: Arc::clone(&saved), newest }.into()).await?;
+        account.request(Reinstate::State { saved: Arc::clone(&saved), newest, thread_rule }.into()).await?;
         account.request(Reinstate::Guids(Arc::clone(&self.source.guids)).into()).await?;
         self.refill().await?;
         account.request(Reinstate::Finish { saved, pending }.into()).await?;

@@ -9,8 +9,8 @@ use account::reader::ReadError;
 use account::{Reader, Snapshot};
 use auth::UserRecord;
 use backup::{
-    AccountKey, Description, IfDiverged, ListedBody, Opened, Protection, Repository, SaveRequest, Saved,
-    Unsaved, UnsavedCause,
+    AccountKey, Description, IdRules, IfDiverged, ListedBody, Opened, Protection, Repository, SaveRequest,
+    Saved, Unsaved, UnsavedCause,
 };
 use catalog::{Entry, Generation};
 use futures::future::BoxFuture;
@@ -206,6 +206,7 @@ impl CapturedAccount {
             description: self.description.clone(),
             state,
             guids,
+            id_rules: IdRules { all_markers_from_s: self.reader.thread_rule().all_markers_from_s },
             bodies: &bodies,
             if_diverged,
         };

@@ -81,6 +81,30 @@ fn everything_returns_in_any_format_and_no_number_is_used_again() {
 }
 
 #[test]
+fn a_saved_special_use_is_not_shared_with_a_mailbox_of_the_new_site() {
+    let mut node = start("", TO_DIRECTORY);
+    as_ada(&node, &["CREATE Gesendet (USE (\\Sent))", "CREATE Trash (USE (\\Trash))"]);
+    back_up(&node);
+
+    for name in ["Sent", "Trash", "Junk"] {
+        let purpose = name.to_lowercase();
+        node.add_sections(&format!(
+            "[[mail.mailbox]]\nname = '{name}'\nspecial_use = '{purpose}'\ncreate = true\n"
+        ));
+    }
+    lose_site(&mut node);
+    restore(&node, "-A");
+    node.kill();
+    node.start_again();
+
+    let listed = as_ada(&node, &["LIST (SPECIAL-USE) \"\" *"]);
+    for (purpose, name) in [("\\Sent", "Gesendet"), ("\\Trash", "Trash"), ("\\Junk", "Junk")] {
+        let lines: Vec<_> = listed.lines().filter(|line| line.contains(purpose)).collect();
+        assert!(matches!(lines[..], [line] if line.ends_with(&format!("\"{name}\""))), "{listed}");
+    }
+}
+
+#[test]
 fn an_interrupted_restore_defers_its_accounts_until_it_is_repeated() {
     let mut node = start("", TO_DIRECTORY);
     fill(&node);

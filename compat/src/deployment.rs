@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use jepsen::external::{ProgramOutput, run_with};
 use jepsen::hosts::tool;
+use jepsen::site::node::faketime;
 use serde_json::Value;
 use tempfile::TempDir;
 use testkit::client::imap::Imap;
@@ -32,6 +33,7 @@ pub(crate) const PASSWORD: &str = "secret";
 /// The exit code for a temporary failure, such as a leader election.
 pub(crate) const TRY_AGAIN: i32 = 75;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+const TURN_WAIT_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Layout {
@@ -47,7 +49,7 @@ pub(crate) struct Deployment {
     /// The nodes of site `a` come first.
     pub(crate) nodes: Vec<Node>,
     /// Keeps other deployments from the nodes' addresses, if those are fixed. It is dropped after the nodes.
-    pub(crate) address_lock: Option<UdpSocket>,
+    address_lock: Option<UdpSocket>,
     directory: TempDir,
 }
 
@@ -63,6 +65,8 @@ pub(crate) struct Node {
     pub(crate) id: u8,
     pub(crate) config_file: PathBuf,
     pub(crate) binary: PathBuf,
+    /// How far the server's clock is from the real one.
+    pub(crate) clock_offset_s: Option<i64>,
     directory: PathBuf,
     process: Option<ServerProcess>,
 }
@@ -116,12 +120,25 @@ impl Deployment {
 
     /// Starts the prepared nodes, and waits until they are ready.
     pub(crate) fn launch(mut self) -> Result<Self> {
-        if is_root() {
-            tool("chown", ["-R".as_ref(), "nobody:".as_ref(), self.directory.path()])?;
-        }
+        self.give_to_server()?;
         self.nodes.iter_mut().try_for_each(Node::start)?;
         self.nodes.iter_mut().try_for_each(Node::wait_until_ready)?;
         Ok(self)
+    }
+
+    /// Makes the nodes' user the owner of all files.
+    pub(crate) fn give_to_server(&self) -> Result<()> {
+        if is_root() {
+            tool("chown", ["-R".as_ref(), "nobody:".as_ref(), self.directory.path()])?;
+        }
+        Ok(())
+    }
+
+    /// Waits until no other deployment uses a fixed address, and then keeps the others from it.
+    pub(crate) fn lock_address(&mut self, address: SocketAddr) -> Result<()> {
+        let lock = wait::until(TURN_WAIT_MAX, || UdpSocket::bind(address).ok());
+        self.address_lock = Some(lock.with_context(|| format!("another run still has {address}"))?);
+        Ok(())
     }
 
     /// The nodes of two sites that have one each.
@@ -171,6 +188,7 @@ impl Node {
             id,
             config_file,
             binary,
+            clock_offset_s: None,
             directory,
             process: None,
         }
@@ -234,12 +252,25 @@ impl Node {
     pub(crate) fn start(&mut self) -> Result<()> {
         fs::write(self.log_file(), "")?;
         let mut command = Command::new(&self.binary);
+        if let Some(offset_s) = self.clock_offset_s {
+            command.env("LD_PRELOAD", faketime().context("this fixture needs libfaketime")?);
+            command.env("FAKETIME", format!("{offset_s:+}"));
+            command.envs([("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("NO_FAKE_STAT", "1")]);
+        }
+
         self.process = Some(roost::serve(command.env("TZ", "UTC"), &self.config_file, &self.log_file())?);
         Ok(())
     }
 
     pub(crate) fn wait_until_ready(&mut self) -> Result<()> {
         self.process()?.wait_until(roost::has_logged_ready)
+    }
+
+    /// Returns the exit code if the node ends before it is ready.
+    pub(crate) fn wait_for_exit_or_ready(&mut self) -> Result<Option<i32>> {
+        let process = self.process()?;
+        let Err(error) = process.wait_until(roost::has_logged_ready) else { return Ok(None) };
+        process.poll_exit()?.and_then(|status| status.code()).map(Some).ok_or(error)
     }
 
     /// Stops the node as SIGTERM does.

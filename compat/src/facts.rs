@@ -19,6 +19,11 @@ impl Facts {
         self.0.insert(fact.replace('\r', "\\r").replace('\n', "\\n").trim_end().to_owned());
     }
 
+    /// Returns whether there was such a fact.
+    pub(crate) fn remove(&mut self, fact: &str) -> bool {
+        self.0.remove(fact)
+    }
+
     pub(crate) fn read(file: &Path) -> Result<Self> {
         let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
         ensure!(!text.trim().is_empty(), "{} is empty", file.display());
@@ -33,9 +38,6 @@ impl Facts {
 
     /// Fails unless this set contains every fact of `released`.
     pub(crate) fn ensure_includes(&self, released: &Self) -> Result<()> {
-        let list = |facts: Vec<&String>| {
-            facts.iter().take(SHOWN_MAX).flat_map(|fact| ["\n  ", fact]).collect::<String>()
-        };
         let missing: Vec<&String> = released.0.difference(&self.0).collect();
         ensure!(
             missing.is_empty(),
@@ -46,6 +48,17 @@ impl Facts {
         );
         Ok(())
     }
+
+    /// Fails if this set has a fact that `released` lacks.
+    pub(crate) fn ensure_adds_nothing(&self, released: &Self) -> Result<()> {
+        let added: Vec<&String> = self.0.difference(&released.0).collect();
+        ensure!(added.is_empty(), "these facts are new, which here is a change:{}", list(added));
+        Ok(())
+    }
+}
+
+fn list(facts: Vec<&String>) -> String {
+    facts.iter().take(SHOWN_MAX).flat_map(|fact| ["\n  ", fact]).collect()
 }
 
 #[cfg(test)]
@@ -60,5 +73,12 @@ mod tests {
         assert!(facts(&["--all"]).ensure_includes(&released).is_err());
         let renamed = facts(&["--all", "--login"]).ensure_includes(&released).unwrap_err().to_string();
         assert!(renamed.contains("hold:\n  --user") && renamed.contains("new:\n  --login"), "{renamed}");
+    }
+
+    #[test]
+    fn an_addition_can_be_forbidden() {
+        let facts = |lines: &[&str]| Facts(lines.iter().map(|line| (*line).to_owned()).collect());
+        facts(&["a"]).ensure_adds_nothing(&facts(&["a"])).unwrap();
+        assert!(facts(&["a", "b"]).ensure_adds_nothing(&facts(&["a"])).is_err());
     }
 }

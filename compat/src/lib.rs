@@ -8,6 +8,7 @@
 
 pub mod account_changes;
 pub mod backups;
+pub mod changes;
 pub mod data;
 mod deployment;
 pub mod facts;
@@ -31,6 +32,8 @@ const V0_1: &str = "91db72a";
 const V0_2: &str = "e406ce9";
 /// The commit of version 0.3.0.
 const V0_3: &str = "34b0ece";
+/// The commit of version 0.4.0.
+const V0_4: &str = "df48e0c";
 
 /// Whether `release` came before the commit `other`. One that is being recorded is not listed yet, and is the newest.
 fn is_before(release: &Path, other: &str) -> bool {

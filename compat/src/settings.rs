@@ -1,4 +1,4 @@
-//! A site that the last release has made is upgraded one node at a time, and then keeps one copy of its settings.
+//! A site that the last release has made is upgraded one node at a time, and changes its one copy of the settings meanwhile.
 
 use std::fs;
 
@@ -21,6 +21,7 @@ pub fn after_upgrade(builds: &Builds) -> Result<()> {
     }
 
     let apply = format!("config apply {} --yes", file.display());
+    let exported = nodes[0].run_plain("config export", "")?.stdout;
     for index in 0..nodes.len() {
         nodes[index].binary = builds.current.to_owned();
         nodes[index].restart()?;
@@ -28,11 +29,11 @@ pub fn after_upgrade(builds: &Builds) -> Result<()> {
         // The two releases must agree on the digests of equal settings.
         nodes.iter().try_for_each(wait_until_well)?;
 
-        let exported = nodes[0].run_plain("config export", "")?.stdout;
-        fs::write(&file, [&exported[..], b"[quota]\nmessages = 50\n"].concat())?;
-        let applied = nodes[0].run(&apply, "")?;
-        let expected = if index + 1 == nodes.len() { 0 } else { 78 };
-        ensure!(applied.status.code() == Some(expected), "{}", applied.combined_output());
+        // Until the last round, a node of the release publishes what the upgraded ones must take.
+        let quota = format!("[quota]\nmessages = {}\n", 50 + index);
+        fs::write(&file, [&exported, quota.as_bytes()].concat())?;
+        let applied = nodes[2].run(&apply, "")?;
+        ensure!(applied.status.success(), "{}", applied.combined_output());
     }
 
     nodes[1].restart()?;
@@ -40,7 +41,7 @@ pub fn after_upgrade(builds: &Builds) -> Result<()> {
         wait_until_well(node)?;
         node.json(&format!("cluster move {ADA} {}", node.id))?;
         ensure!(
-            node.json(&format!("quota get {ADA}"))?["messages"]["limit"] == 50,
+            node.json(&format!("quota get {ADA}"))?["messages"]["limit"] == 52,
             "node {} lacks the quota",
             node.id
         );

@@ -4,12 +4,17 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use compat::account_changes::{self, Builds, Homes};
-use compat::{backups, data, interface, jmap, releases};
+use compat::{backups, changes, data, interface, jmap, releases};
 use jepsen::server::roost_binary;
 
 fn opens(name: &str) -> Result<()> {
     let fixture = data::FIXTURES.iter().find(|fixture| fixture.name == name).context("no such fixture")?;
     if fixture.needs_bucket() && testkit::storage::minio_program().is_none() {
+        return Ok(());
+    }
+
+    if fixture.needs_faketime() && jepsen::site::node::faketime().is_none() {
+        testkit::skip("libfaketime is not installed");
         return Ok(());
     }
 
@@ -64,6 +69,11 @@ guards! {
     a_joined_site_keeps_its_members_and_its_arbiter: opens("joined-site"),
     each_guest_keeps_a_private_seen_flag: opens("private-seen"),
     jmap_ids_and_states_stay_valid: opens("jmap"),
+    a_sites_stored_settings_apply_and_can_be_rolled_back: opens("stored-settings"),
+    a_site_keeps_its_claim_and_the_objects_of_a_later_generation: opens("objects-claim"),
+    an_account_with_a_saved_jmap_index_shows_the_same: opens("jmap-index"),
+    a_push_subscription_stays_valid: opens("jmap-push"),
+    a_backup_of_a_new_tree_keeps_its_names_and_threads: opens("backup-new-tree"),
     commands_and_flags_are_kept: keeps("commands"),
     configuration_keys_and_defaults_are_kept: keeps("configuration"),
     capabilities_are_kept: keeps("capabilities"),
@@ -73,6 +83,18 @@ guards! {
     the_http_api_of_doveadm_is_kept: keeps("doveadm-http"),
     jmap_routes_and_methods_are_kept: keeps("jmap"),
     the_commands_that_set_up_sites_are_kept: keeps("setup"),
+    failing_starts_keep_their_exit_codes: keeps("starts"),
+    init_writes_the_same_file: keeps("init"),
+}
+
+#[test]
+fn each_deliberate_change_is_under_before_you_upgrade() -> Result<()> {
+    changes::check()
+}
+
+#[test]
+fn a_backup_keeps_its_ids_at_a_site_with_other_settings() -> Result<()> {
+    releases().iter().try_for_each(|release| data::keeps_ids_at_another_site(&roost_binary()?, release))
 }
 
 #[test]

@@ -137,7 +137,7 @@ fn observe_mail(client: &mut Jmap, user: &str, facts: &mut Facts) -> Result<()> 
 }
 
 /// States these properties of all objects of a type, and returns the objects.
-fn observe_objects(
+pub(super) fn observe_objects(
     client: &mut Jmap,
     kind: &str,
     properties: &[&str],

@@ -2,15 +2,14 @@
 //! configuration files and keys.
 //!
 //! The roster and the Raft log hold the members' addresses, so those are the same in every run. Each member has a
-//! loopback address that no other test uses, and runs of this fixture take turns.
+//! loopback address that no other test uses, and the runs of all such fixtures take turns.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use testkit::{roost, wait};
+use testkit::roost;
 
 use super::{Contents, SMALL, Setup, ensure_nothing_healed, view};
 use crate::V0_3;
@@ -22,7 +21,6 @@ pub(super) const WITH_ARBITER: Contents = Contents { since: V0_3, setup: Setup::
 
 /// This file has the directory in which the archive was made. The paths in the configuration begin with that.
 const ORIGIN: &str = "data/origin";
-const TURN_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Unpacks the site, or makes it if there is no archive. Its members are down afterwards.
 pub(super) fn prepare(binary: &Path, sites: &[u8], archive: Option<&Path>) -> Result<Deployment> {
@@ -36,8 +34,7 @@ pub(super) fn prepare(binary: &Path, sites: &[u8], archive: Option<&Path>) -> Re
         node.imap = SocketAddr::from((host, 19_143));
     }
 
-    let lock = wait::until(TURN_WAIT_MAX, || UdpSocket::bind(deployment.nodes[0].peer).ok());
-    deployment.address_lock = Some(lock.context("another run still has the site's addresses")?);
+    deployment.lock_address(deployment.nodes[0].peer)?;
 
     if archive.is_some() {
         relocate(&deployment)?;

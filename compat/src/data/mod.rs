@@ -7,21 +7,27 @@ mod accounts;
 mod backup;
 mod bucket;
 mod catalog;
+mod claim;
 mod jmap;
+mod jmap_index;
 mod joined;
 mod populate;
 mod private_seen;
+mod push;
+mod settings;
 mod storage;
 mod view;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, ensure};
 
 use crate::deployment::{ADA, Deployment, GRACE, LARGE, Layout, Node, eventually};
 use crate::facts::Facts;
 use crate::{V0_1, V0_2, is_before};
+pub use backup::keeps_ids_at_another_site;
 use bucket::Bucket;
 
 pub struct Fixture {
@@ -48,11 +54,23 @@ enum Setup {
     ByTokens,
 }
 
+/// The time at which the nodes open an archive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Clock {
+    Real,
+    /// Just after it was made, for data that expires. This needs libfaketime.
+    OfArchive,
+}
+
+/// This file has the time at which the archive was made, in UNIX seconds.
+const MADE_AT: &str = "data/made-at";
+
 /// What a fixture holds, and how to see it.
 struct Contents {
     /// The first release that can write it.
     since: &'static str,
     setup: Setup,
+    clock: Clock,
     /// See [`Deployment::prepare`].
     settings: &'static str,
     /// Edits each node's configuration, for the keys that `settings` cannot have.
@@ -67,6 +85,7 @@ struct Contents {
 const SMALL: Contents = Contents {
     since: V0_2,
     setup: Setup::ByHand,
+    clock: Clock::Real,
     settings: "",
     configure: |_| Ok(()),
     prepare: |_| Ok(()),
@@ -78,7 +97,7 @@ const RAFT_SNAPSHOT: Contents = Contents { since: V0_1, populate: populate::raft
 const DIVERGED: Contents =
     Contents { since: V0_1, populate: populate::diverged_sites, observe: observe_sites, ..SMALL };
 
-pub const FIXTURES: [Fixture; 24] = [
+pub const FIXTURES: [Fixture; 29] = [
     Fixture::new("maildir-stopped", &[1], "maildir", Ending::Stopped, PAGED),
     Fixture::new("maildir-killed", &[1], "maildir", Ending::Killed, PAGED),
     Fixture::new("mdbox-stopped", &[1], "mdbox", Ending::Stopped, PAGED),
@@ -103,6 +122,11 @@ pub const FIXTURES: [Fixture; 24] = [
     Fixture::new("joined-site", &[3], "maildir", Ending::Stopped, joined::WITH_ARBITER),
     Fixture::new("private-seen", &[1], "maildir", Ending::Killed, private_seen::SHARED_AND_PUBLIC),
     Fixture::new("jmap", &[1], "maildir", Ending::Killed, jmap::IDS_AND_STATES),
+    Fixture::new("stored-settings", &[3], "maildir", Ending::Stopped, settings::STORED),
+    Fixture::new("objects-claim", &[1], "objects", Ending::Stopped, claim::OF_OBJECTS),
+    Fixture::new("jmap-index", &[1], "mdbox", Ending::Killed, jmap_index::SAVED),
+    Fixture::new("jmap-push", &[1], "maildir", Ending::Killed, push::SUBSCRIPTION),
+    Fixture::new("backup-new-tree", &[1], "maildir", Ending::Lost, backup::OF_NEW_TREE),
 ];
 
 impl Fixture {
@@ -123,6 +147,10 @@ impl Fixture {
 
     pub fn needs_bucket(&self) -> bool {
         self.layout.format == "objects"
+    }
+
+    pub fn needs_faketime(&self) -> bool {
+        self.contents.clock == Clock::OfArchive
     }
 
     /// The file with the facts of this fixture.
@@ -180,6 +208,9 @@ impl Fixture {
         if let Some(bucket) = &bucket {
             bucket.download(&deployment)?;
         }
+        if self.needs_faketime() {
+            fs::write(deployment.path(MADE_AT), unix_s()?.to_string())?;
+        }
         deployment.archive(&self.archive(release))
     }
 
@@ -192,7 +223,14 @@ impl Fixture {
     }
 
     fn observe(&self, binary: &Path, release: &Path) -> Result<Facts> {
-        let (deployment, bucket) = self.prepare(binary, Some(&self.archive(release)))?;
+        let (mut deployment, bucket) = self.prepare(binary, Some(&self.archive(release)))?;
+        if self.needs_faketime() {
+            let made_at: i64 = fs::read_to_string(deployment.path(MADE_AT))?.parse()?;
+            let offset_s = made_at + 2 - unix_s()?;
+            for node in &mut deployment.nodes {
+                node.clock_offset_s = Some(offset_s);
+            }
+        }
         if let Some(bucket) = &bucket {
             bucket.upload(&deployment)?;
         }
@@ -205,6 +243,10 @@ impl Fixture {
         observed.with_context(|| format!("the nodes logged:\n{}", logs()))?;
         Ok(facts)
     }
+}
+
+fn unix_s() -> Result<i64> {
+    Ok(UNIX_EPOCH.elapsed()?.as_secs().try_into()?)
 }
 
 /// A build that cannot read a file may rebuild it and show the same mail. That must not pass.

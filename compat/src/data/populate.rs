@@ -20,12 +20,15 @@ pub(super) fn small_accounts(node: &Node) -> Result<()> {
     }
     node.deliver(GRACE, "hello")?;
     let mut imap = node.login(ADA)?;
+    // A site from `roost init` has this mailbox already.
+    if !imap.list()?.iter().any(|name| name == "Sent") {
+        imap.command("CREATE Sent (USE (\\Sent))")?;
+    }
     for command in [
         "CREATE Projects",
         "CREATE Projects/Draft",
         "RENAME Projects/Draft Projects/Final",
         "CREATE Entw&APw-rfe",
-        "CREATE Sent (USE (\\Sent))",
         "CREATE Gone",
         "DELETE Gone",
         "CREATE Back",

@@ -141,6 +141,19 @@ pub(super) fn items(node: &Node, user: &str, items: &[&str], scope: &str, facts:
     Ok(imap.logout()?)
 }
 
+/// The ids that clients store, of each mailbox and each message. An added mailbox changes none of these facts.
+pub(super) fn ids(node: &Node, user: &str, facts: &mut Facts) -> Result<()> {
+    let scope = format!("the ids of {user}");
+    let mut imap = node.login(user)?;
+    for mailbox in mailboxes(&mut imap)? {
+        let command = format!("STATUS {} (UIDVALIDITY MAILBOXID)", quoted(&mailbox));
+        responses(&mut imap, &command, "STATUS", &scope, facts)?;
+        let messages = messages(&mut imap, &mailbox, &["UID", "EMAILID", "THREADID"])?;
+        add_list(facts, &format!("{scope}: {mailbox}"), messages);
+    }
+    Ok(imap.logout()?)
+}
+
 /// The selectable mailboxes, sorted by name.
 fn mailboxes(imap: &mut Imap) -> Result<Vec<String>> {
     let reply = imap.command("LIST \"\" *")?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::json;
+use super::{http, json};
 use crate::deployment::{ADA, Deployment, GRACE, LARGE, Layout, Node, TIMEOUT, eventually};
 use crate::facts::Facts;
 
@@ -16,6 +16,7 @@ pub(super) const TOKENS: &str = "[api]\ntokens = [{ name = 'panel', token = 'adm
 const REQUESTS: &str = r#"
 GET /cluster
 GET /sessions?pattern=ada*
+GET /sessions?pattern=ada*&all_sites=true
 GET /accounts?limit=1
 GET /accounts?limit=0
 GET /accounts/nobody@example.org/quota
@@ -24,6 +25,7 @@ GET /token
 GET /users?matching=ada
 GET ~
 GET ~/activity
+GET ~/activity?all_sites=true
 GET ~/quota
 POST ~/quota/recalc
 POST ~/mailboxes {"name": "Old", "special_use": "Archive"}
@@ -51,6 +53,7 @@ POST ~/restore {"dry_run": true}
 POST /restore {"dry_run": true}
 POST ~/replicate
 POST ~/kick
+POST ~/kick {"all_sites": true}
 POST ~/rename {"new_name": "lovelace@example.org"}
 POST /accounts/large@example.org/merge {"into": "grace@example.org"}
 DELETE /accounts/grace@example.org
@@ -84,10 +87,18 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
     let mut facts = Facts::default();
     add_description(&send(node, "read-token", "GET /openapi.json")?.body, &mut facts)?;
 
+    http::forwarded(node.http, "read-token", &mut facts)?;
+
     // The contents of the reports depend on the moment.
     for token in ["wrong-token", "read-token"] {
-        for request in ["GET /health", "GET /replication", "GET ~/placement", "GET ~/activity", "POST ~/kick"]
-        {
+        for request in [
+            "GET /health",
+            "GET /top",
+            "GET /replication",
+            "GET ~/placement",
+            "GET ~/activity",
+            "POST ~/kick",
+        ] {
             facts.add(format!("`{request}` with {token} returns {}", send(node, token, request)?.status));
         }
     }

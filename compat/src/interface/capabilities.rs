@@ -1,17 +1,23 @@
-//! The capabilities that IMAP, POP3, LMTP and ManageSieve advertise.
+//! The capabilities that IMAP, POP3, LMTP, ManageSieve and the submission service advertise.
 
 use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Result;
 use testkit::client::Wire;
+use testkit::reserve_port;
 
 use crate::deployment::{ADA, Deployment, Layout, PASSWORD, TIMEOUT};
 use crate::facts::Facts;
 
 pub(super) fn observe(binary: &Path) -> Result<Facts> {
+    let [submission, mta] = [(); 2].map(|()| reserve_port());
+    let layout = Layout { sites: &[1], format: "maildir", standby: false };
     let deployment =
-        Deployment::start(binary, Layout { sites: &[1], format: "maildir", standby: false }, None)?;
+        Deployment::prepare(binary, layout, None, &format!("[relay]\nto = ['{mta}']\ntls = 'none'"))?;
+    deployment.nodes[0].edit_config("[listen]\n", &format!("[listen]\nsubmission = ['{submission}']\n"))?;
+    let deployment = deployment.launch()?;
+
     let (node, mut facts) = (&deployment.nodes[0], Facts::default());
     for (state, login) in [("before", String::new()), ("after", format!("a LOGIN {ADA} {PASSWORD}\r\n"))] {
         for line in converse(node.imap, &format!("{login}b CAPABILITY\r\n"), "b ")? {
@@ -28,6 +34,9 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
     // The greeting and the first line of the reply name the host.
     for line in converse(node.lmtp, "LHLO client.example.net\r\n", "250 ")?.iter().skip(2) {
         add_line(&mut facts, "LMTP", &line[4..]);
+    }
+    for line in converse(submission, "EHLO client.example.net\r\n", "250 ")?.iter().skip(2) {
+        add_line(&mut facts, "submission", &line[4..]);
     }
     for line in converse(node.managesieve, "", "OK")?.iter().filter(|line| line.starts_with('"')) {
         add_line(&mut facts, "ManageSieve", &line.replace('"', ""));

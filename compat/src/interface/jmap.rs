@@ -4,12 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
+use testkit::storage::{P256, encryption_keys};
 
 use super::json::add_shape;
 use crate::deployment::{ADA, Deployment, Layout, message};
 use crate::facts::Facts;
 
-const METHODS: [(&str, &str); 8] = [
+const METHODS: [(&str, &str); 11] = [
     ("Core", "echo"),
     ("Mailbox", "get changes query queryChanges set"),
     ("Thread", "get changes"),
@@ -18,11 +19,16 @@ const METHODS: [(&str, &str); 8] = [
     ("Identity", "get changes set"),
     ("EmailSubmission", "get changes query queryChanges set"),
     ("VacationResponse", "get set"),
+    ("PushSubscription", "get set"),
+    ("Quota", "get changes query queryChanges"),
+    ("SieveScript", "get changes query queryChanges set validate"),
 ];
+const PUSH: &str = "[jmap.push]\nkey = 'push.key'\ncontact = 'mailto:postmaster@example.org'";
 
 pub(super) fn observe(binary: &Path) -> Result<Facts> {
     let layout = Layout { sites: &[1], format: "maildir", standby: false };
-    let deployment = Deployment::prepare(binary, layout, None, "")?;
+    let deployment = Deployment::prepare(binary, layout, None, PUSH)?;
+    encryption_keys(&deployment.path("push"), P256);
     deployment.nodes[0].enable_jmap()?;
     let deployment = deployment.launch()?;
     let node = &deployment.nodes[0];

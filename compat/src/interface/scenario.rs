@@ -136,6 +136,7 @@ mailbox delete ADA NoSuchMailbox
 cluster pki init users/pki
 auth test ADA wrong
 config check users
+objects claim --yes
 ";
 
 const REPLICATION: &str = "
@@ -152,6 +153,7 @@ cluster transfer-leader 1
 cluster move ADA 1
 cluster drain 3
 cluster undrain 3
+cluster restart
 ";
 
 pub(super) fn observe(binary: &Path) -> Result<Facts> {

@@ -5,16 +5,24 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 
 use super::json;
 use super::scenario::Scenario;
-use crate::deployment::{ADA, GRACE};
+use crate::account_changes::layout;
+use crate::deployment::{ADA, Deployment, GRACE, Node, eventually};
 use crate::facts::Facts;
 use crate::joining::{self, Role};
 
 /// The doveadm of a Dovecot that has no users.
 const DOVEADM: &str = "#!/bin/sh\ncase \" $* \" in *' user '*) exit 67 ;; esac\n";
+
+/// What follows from the file that `init` writes, and from running it again.
+const AFTER_INIT: &str = "
+mailbox create ADA Sent
+mailbox create ADA St.Louis
+init --address 0.0.0.0:7001
+";
 
 const ALONE: &str = "
 rehearse dovecot.conf lovelace@example.org --doveadm DIRECTORY/doveadm
@@ -60,6 +68,8 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
     for user in [ADA, GRACE] {
         first.deliver(user, "one")?;
     }
+    observe_new_account(first, &mut scenario.facts)?;
+    scenario.play(first, AFTER_INIT)?;
     scenario.play(first, ALONE)?;
 
     for (node, role, name) in
@@ -76,5 +86,46 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
 
     first.stop()?;
     scenario.play(first, "cluster recover\ncluster recover --yes")?;
+    init_from_backup(binary, &mut scenario.facts)?;
     Ok(scenario.facts)
+}
+
+fn observe_new_account(node: &Node, facts: &mut Facts) -> Result<()> {
+    facts.add(format!(
+        "after `init`, an account has the mailboxes {}",
+        node.json(&format!("mailbox list {ADA}"))?
+    ));
+
+    let mut imap = node.login(ADA)?;
+    imap.append("INBOX", "", b"Subject: AW: one\r\nReferences: <one@example.net>\r\n\r\nJa.\r\n")?;
+    imap.select("INBOX")?;
+    let messages = imap.uid_fetch("1:*", "THREADID")?;
+    let is_joined =
+        matches!(messages.as_slice(), [root, reply] if root.item("THREADID") == reply.item("THREADID"));
+    facts.add(format!("after `init`, a reply with AW: joins its thread: {is_joined}"));
+    Ok(imap.logout()?)
+}
+
+fn init_from_backup(binary: &Path, facts: &mut Facts) -> Result<()> {
+    let deployment = Deployment::prepare(binary, layout(&[1]), None, "")?;
+    deployment.nodes[0].enable_backups()?;
+    let mut deployment = deployment.launch()?;
+    deployment.nodes[0].deliver(ADA, "one")?;
+    eventually("the site is saved", || deployment.nodes[0].json("backup create -A"))?;
+
+    deployment.nodes[0].stop()?;
+    for directory in ["data/mail-a", "data/state-a1"] {
+        fs::remove_dir_all(deployment.path(directory))?;
+    }
+    let node = &deployment.nodes[0];
+    fs::remove_file(&node.config_file)?;
+
+    let init = format!("init --from-backup data/backup-a --address {}", node.peer);
+    fs::rename(deployment.path("users"), deployment.path("aside"))?;
+    let code = node.run(&init, "")?.status.code().context("no exit code")?;
+    facts.add(format!("`init --from-backup` without the users exits with {code}"));
+
+    fs::rename(deployment.path("aside"), deployment.path("users"))?;
+    json::add_shape(facts, "`init --from-backup`", "", &node.json(&init)?);
+    Ok(())
 }

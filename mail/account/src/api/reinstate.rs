@@ -7,7 +7,7 @@ use store::spool::Spooled;
 
 use super::Request;
 use super::replication::SyncRequest;
-use crate::reader::thread_id::ThreadRule;
+use crate::snapshot::thread_rule::ThreadRule;
 
 #[derive(Clone, Debug)]
 pub enum Reinstate {

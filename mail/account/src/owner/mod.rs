@@ -67,7 +67,7 @@ use crate::owner::replica::uid_home::SiteActivity;
 use crate::owner::state::AccountImage;
 use crate::owner::state::error::ImageError;
 use crate::reader::source::BodySource;
-use crate::reader::thread_id::ThreadRule;
+use crate::snapshot::thread_rule::ThreadRule;
 use crate::snapshot::{Snapshot, VisibleVersion};
 
 pub use crate::api::now::Now;

@@ -64,7 +64,7 @@ pub struct Limits {
     /// The POP3 UIDL format, which should match the previous server's.
     pub uidl_format: UidlFormat,
     pub accents: Accents,
-    pub thread_rule: crate::reader::thread_id::ThreadRule,
+    pub thread_rule: crate::snapshot::thread_rule::ThreadRule,
     /// True for the account of a public namespace. A new top-level mailbox then starts with the ACL of INBOX.
     pub is_public: bool,
 }

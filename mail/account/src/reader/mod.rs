@@ -43,6 +43,7 @@ use crate::reader::failures::ReadFailures;
 use crate::reader::sort::cache::SortCache;
 use crate::reader::sort::{SortSpec, SortValues};
 use crate::snapshot::MessageView;
+use crate::snapshot::thread_rule::ThreadRule;
 use recent::RecentFields;
 use window::Window;
 
@@ -94,7 +95,7 @@ pub struct Reader {
     searcher: Option<std::sync::Weak<()>>,
     accents: Accents,
     /// The owner keeps it current.
-    thread_rule: Arc<Mutex<thread_id::ThreadRule>>,
+    thread_rule: Arc<Mutex<ThreadRule>>,
 }
 
 /// Finds the real mailbox of a message in a virtual one.
@@ -114,7 +115,7 @@ impl Reader {
         cache: Option<Arc<FieldCache>>,
         read_failures: Arc<ReadFailures>,
         accents: Accents,
-        thread_rule: Arc<Mutex<thread_id::ThreadRule>>,
+        thread_rule: Arc<Mutex<ThreadRule>>,
     ) -> Self {
         Self {
             bodies,

@@ -22,8 +22,9 @@ use super::{PARSE_BYTES_MAX, ReadError, Reader};
 use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
 use crate::reader::query::Query;
-use crate::reader::thread_id::{ThreadId, ThreadRule};
+use crate::reader::thread_id::ThreadId;
 use crate::snapshot::MessageView;
+use crate::snapshot::thread_rule::ThreadRule;
 
 /// The cost of a search key that needs the whole message.
 const WHOLE_MESSAGE: u8 = 2;

@@ -1,51 +1,30 @@
 //! A message's thread, as JMAP's `threadId` (RFC 8621 §3) and IMAP's THREADID (RFC 8474 §5.2) report it.
 //!
 //! Invariant: the id depends only on the message, its internal date and the [`ThreadRule`], so it is the same at all
-//! sites and never changes. The rule is the site's, unless a restore has given the account [its own](OWN_RULE).
+//! sites and never changes.
 
 use message::Subject;
 use message::header::fields_named;
-use model::{AccountState, MailboxId, MessageId};
+use model::{MailboxId, MessageId};
 use store::parallel::{THREADS_MAX, map_within};
 
 use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
 use crate::reader::{ReadError, Reader};
 use crate::snapshot::MessageView;
+use crate::snapshot::thread_rule::ThreadRule;
 
 /// The first identifier in the first of these fields that has one stands for the thread's root.
 const ROOT_FIELDS: [&str; 3] = ["references", "in-reply-to", "message-id"];
 const FIELD_BYTES_MAX: usize = 4096;
-/// The account metadata key of a rule that replaces the site's. The value is its date, in decimal UNIX seconds.
-pub const OWN_RULE: &str = "/private/vendor/roost/all-markers-from";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ThreadId(pub [u8; 16]);
-
-/// Decides which reply markers are stripped from a subject.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ThreadRule {
-    /// The internal date from which the markers of all languages count. Earlier messages keep the ids that clients know.
-    pub all_markers_from_s: Option<i64>,
-}
 
 impl ThreadRule {
     pub fn thread_of(self, message: MessageId, internal_date: i64, header: &[u8]) -> ThreadId {
         let is_new = self.all_markers_from_s.is_some_and(|from| from <= internal_date);
         ThreadId::of(message, header, if is_new { Subject::in_any_language } else { Subject::of })
-    }
-
-    /// The rule that an account has instead of the site's.
-    pub(crate) fn own(state: &AccountState) -> Option<Self> {
-        let from = str::from_utf8(state.metadata_value(OWN_RULE)?).ok()?.parse().ok()?;
-        Some(Self { all_markers_from_s: Some(from) })
-    }
-
-    /// The date of a rule that gives the messages up to `last_date` the same ids as this one. It is `None` if `site` does.
-    pub(crate) fn date_to_keep(self, site: Self, last_date: i64) -> Option<i64> {
-        let after_all = last_date.saturating_add(1);
-        let date = |rule: Self| rule.all_markers_from_s.map_or(after_all, |from| from.min(after_all));
-        (date(self) != date(site)).then(|| date(self))
     }
 }
 
@@ -131,23 +110,6 @@ mod tests {
                 |date| rule.thread_of(MessageId::from_bytes([2; 16]), date, header.as_bytes()).to_string();
             assert_eq!([at(100), at(99)], [root.clone(), thread(2, &header)], "{subject}");
             assert_ne!(at(99), root);
-        }
-    }
-
-    #[test]
-    fn an_account_needs_its_own_rule_only_if_the_sites_would_change_an_id() {
-        for (saved, site, own) in [
-            (None, None, None),
-            (Some(50), Some(50), None),
-            (None, Some(101), None),
-            (Some(200), None, None),
-            (None, Some(100), Some(101)),
-            (Some(200), Some(0), Some(101)),
-            (Some(0), None, Some(0)),
-            (Some(50), Some(0), Some(50)),
-        ] {
-            let [saved, site] = [saved, site].map(|all_markers_from_s| ThreadRule { all_markers_from_s });
-            assert_eq!(saved.date_to_keep(site, 100), own, "{saved:?} at {site:?}");
         }
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use model::{AccountState, MailboxId};
 use rpds::RedBlackTreeMapSync;
 
-use crate::reader::thread_id::ThreadRule;
 use crate::snapshot::legacy_metadata::LegacyMetadata;
+use crate::snapshot::thread_rule::ThreadRule;
 
 /// Maximum length of an entry name.
 pub const KEY_BYTES_MAX: usize = 256;

@@ -19,6 +19,7 @@ pub mod quota;
 pub mod scripts;
 pub(crate) mod seen_counters;
 pub mod sieve_history;
+pub mod thread_rule;
 pub mod uidl;
 pub mod user_history;
 

@@ -31,8 +31,8 @@ use crate::owner::persist::commit::CommitFailure;
 use crate::owner::recovery::journal_loss::UID_HIGH;
 use crate::owner::replica::outbound::OutboundBuffer;
 use crate::owner::{Now, Owner};
-use crate::reader::thread_id::{OWN_RULE, ThreadRule};
 use crate::snapshot::metadata::{APP_PASSWORD, PUSH_SUBSCRIPTION};
+use crate::snapshot::thread_rule::{OWN_RULE, ThreadRule};
 
 /// The incarnations that the lost site is assumed to have begun after its backup.
 const INCARNATIONS_SKIPPED: u32 = 1024;

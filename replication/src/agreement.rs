@@ -15,6 +15,7 @@ use config::SiteRole;
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use model::VersionVector;
+use model::user_pattern::AccountNames;
 
 use super::replicator::{PEER_POLL, PeerSite, Replicator};
 use super::send::probe_peer;
@@ -57,7 +58,8 @@ impl Replicator {
         until: Instant,
     ) -> BoxFuture<'a, Agreement> {
         Box::pin(async move {
-            let peers = self.peers.iter().filter(|peer| peer.policy.sends(account.user()));
+            let names = account.names();
+            let peers = self.peers.iter().filter(|peer| peer.policy.sends(&names));
             let each = peers.map(|peer| async move {
                 let mut progress = Agreement::Unanswered;
                 tokio::select! {
@@ -76,9 +78,9 @@ impl Replicator {
     }
 
     /// Whether [`Agreement::Reached`] means that no peer has more of this user's account.
-    pub fn gets_all_from_peers(&self, user: &str) -> bool {
+    pub fn gets_all_from_peers(&self, names: &AccountNames) -> bool {
         self.peers.iter().map(|peer| &peer.policy).all(|policy| {
-            match (policy.sends(user), policy.accepts(user)) {
+            match (policy.sends(names), policy.accepts(names)) {
                 (true, true) => policy.allows_any_origin() && policy.may(SiteRole::Bodies),
                 (false, false) => true,
                 (true, false) | (false, true) => false,
@@ -96,7 +98,7 @@ impl Replicator {
             let mut best = PeerCopy::Absent;
             for peer in &self.peers {
                 let policy = &peer.policy;
-                if policy.accepts(account.user())
+                if policy.accepts(&account.names())
                     && policy.allows_any_origin()
                     && policy.may(SiteRole::Bodies)
                     && let Ok(there) = probe_peer(self, peer, account, &VersionVector::default()).await
@@ -118,7 +120,9 @@ impl Replicator {
     async fn await_first_copy(&self, account: &Arc<dyn Replica>, until: Instant) -> Agreement {
         let may_send = |peer: &Arc<PeerSite>| {
             let policy = &peer.policy;
-            *peer.up.borrow() && policy.user_refusal(account.user()).is_none() && policy.may(SiteRole::Bodies)
+            *peer.up.borrow()
+                && policy.user_refusal(&account.names()).is_none()
+                && policy.may(SiteRole::Bodies)
         };
         while account.awaits_first_copy() && self.peers.iter().any(may_send) {
             if crate::time::now() >= until {
@@ -151,7 +155,7 @@ impl Replicator {
         if peer.guards.contains(account.generation_id()) {
             return None;
         }
-        if !peer.policy.accepts(account.user()) {
+        if !peer.policy.accepts(&account.names()) {
             return Some(());
         }
 

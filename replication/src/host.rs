@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use auth::{Authenticator, UserName, UserRecord};
 use catalog::{AccountRecord, Catalog, Entry, Generation};
 use model::ownership::OwnerNode;
+use model::user_pattern::AccountNames;
 use model::{AccountId, Epoch, SiteId, VersionVector};
 use rpc::replication::Receipt;
 use store::volume_io::VolumeIo;
@@ -132,6 +133,9 @@ pub struct ClosedVersion {
 pub trait Replica: AccountHandle {
     /// The generation whose mail this handle has.
     fn generation(&self) -> Generation;
+
+    /// The names by which rules select the account now.
+    fn names(&self) -> AccountNames;
 
     fn generation_id(&self) -> GenerationId {
         GenerationId { account: self.id(), generation: self.generation() }

@@ -19,9 +19,10 @@ use std::time::{Duration, Instant};
 use account::Reply;
 use account::api::AccountResponse;
 use anyhow::{Context, Result};
-use config::{Config, ReplicationMode, ReplicationSite};
+use config::{Config, ReplicationMode, ReplicationSite, ReplicationUsers};
 use futures::future::select_all;
 use model::ownership::OwnerNode;
+use model::user_pattern::AccountNames;
 use model::{AccountId, SiteId};
 use nfs_compat::{Fs, publish};
 use parking_lot::Mutex;
@@ -39,7 +40,6 @@ use crate::error::ReplicationError;
 use crate::exchange::{CatalogExchange, pull, push};
 use crate::host::{GenerationId, Host, Replica};
 use crate::metrics::{PeerMetrics, ReplicationMetrics};
-use crate::peer::ack_mode::{AckModes, is_semi_sync};
 use crate::peer::clock::PeerClock;
 use crate::peer::list::PeerList;
 use crate::peer::policy::PeerPolicy;
@@ -79,7 +79,8 @@ pub struct Replicator {
     pub(crate) peers: PeerList,
     tls: NodeTls,
     metrics: ReplicationMetrics,
-    pub(crate) modes: AckModes,
+    /// `replication.accounts`.
+    modes: Vec<ReplicationUsers>,
     /// `replication.strict_uids`.
     pub has_strict_uids: bool,
     /// Runs the streams, which owners' threads start.
@@ -197,7 +198,7 @@ impl Replicator {
             tls: tls.clone(),
             metrics: metrics.clone(),
             has_strict_uids: config.replication.strict_uids,
-            modes: AckModes::new(&config.replication.accounts.0),
+            modes: config.replication.accounts.0.clone(),
             runtime: Handle::try_current()?,
             control,
             is_started: AtomicBool::new(false),
@@ -326,20 +327,24 @@ impl Replicator {
         self.notify_changed(account, Lane::Live);
     }
 
-    /// The effective replication mode for this peer and user.
-    pub(crate) fn mode(&self, peer: &PeerSite, user: &str) -> ReplicationMode {
-        if peer.policy.sends(user) { self.modes.for_user(user, peer.mode) } else { ReplicationMode::Async }
+    /// The effective replication mode for this peer and account.
+    pub(crate) fn mode(&self, peer: &PeerSite, names: &AccountNames) -> ReplicationMode {
+        if peer.policy.sends(names) {
+            ReplicationUsers::mode_of(&self.modes, names, peer.mode)
+        } else {
+            ReplicationMode::Async
+        }
     }
 
     /// The reachable peers that are semi-synchronous for this user. Any one of them can confirm a new
     /// message.
-    fn semi_sync_peers(&self, user: &str) -> impl Iterator<Item = &Arc<PeerSite>> {
-        self.peers.iter().filter(move |peer| is_semi_sync(self.mode(peer, user)) && *peer.up.borrow())
+    fn semi_sync_peers(&self, names: &AccountNames) -> impl Iterator<Item = &Arc<PeerSite>> {
+        self.peers.iter().filter(move |peer| self.mode(peer, names).is_semi_sync() && *peer.up.borrow())
     }
 
     /// Whether this user's messages must be refused if no peer can store them.
-    fn requires_ack(&self, user: &str) -> bool {
-        self.peers.iter().any(|peer| self.mode(peer, user) == ReplicationMode::SemiRequire)
+    fn requires_ack(&self, names: &AccountNames) -> bool {
+        self.peers.iter().any(|peer| self.mode(peer, names) == ReplicationMode::SemiRequire)
     }
 
     /// Wakes the catch-up scan for a peer that is back. Unless the peer ran continuously, it may have lost
@@ -353,10 +358,10 @@ impl Replicator {
     }
 
     /// Returns a reason to refuse this user's new messages if a peer must confirm them and none can.
-    pub fn refusal(&self, user: &str) -> Option<String> {
+    pub fn refusal(&self, names: &AccountNames) -> Option<String> {
         let now_ms = self.now_ms();
         let refuses =
-            self.requires_ack(user) && !self.semi_sync_peers(user).any(|peer| peer.has_free_space(now_ms));
+            self.requires_ack(names) && !self.semi_sync_peers(names).any(|peer| peer.has_free_space(now_ms));
         refuses.then(|| {
             "no other site with free space is reachable, and the account's replication mode is \
              semi-require"
@@ -375,8 +380,10 @@ impl Replicator {
 
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
-    pub async fn wait_for_ack(&self, account: GenerationId, user: &str, response: &AccountResponse) -> bool {
-        if !self.peers.iter().any(|peer| is_semi_sync(self.mode(peer, user))) {
+    pub async fn wait_for_ack(&self, replica: &dyn Replica, response: &AccountResponse) -> bool {
+        let account = replica.generation_id();
+        let names = &replica.names();
+        if !self.peers.iter().any(|peer| self.mode(peer, names).is_semi_sync()) {
             return true;
         }
         let Some(until) = response.snapshot.last_own else { return true };
@@ -387,11 +394,11 @@ impl Replicator {
             &[]
         };
 
-        for peer in self.semi_sync_peers(user) {
+        for peer in self.semi_sync_peers(names) {
             peer.hurry(account.account);
         }
 
-        let requires = self.requires_ack(user);
+        let requires = self.requires_ack(names);
         let there = |peer: &Arc<PeerSite>| {
             let peer = Arc::clone(peer);
             let entries = entries.to_vec();
@@ -399,7 +406,7 @@ impl Replicator {
         };
         // Only `semi-require` waits for a peer whose stream for this account is stalled.
         let waited_for =
-            self.semi_sync_peers(user).filter(|peer| requires || peer.is_progressing(account.account));
+            self.semi_sync_peers(names).filter(|peer| requires || peer.is_progressing(account.account));
         let one: Vec<_> = waited_for.map(there).collect();
 
         let wait = if requires { REQUIRED_WAIT } else { PREFERRED_WAIT };
@@ -407,7 +414,7 @@ impl Replicator {
         if !confirmed {
             self.unconfirmed.inc();
         }
-        self.log_unconfirmed(user, !confirmed);
+        self.log_unconfirmed(replica.user(), !confirmed);
         confirmed || !requires
     }
 
@@ -429,8 +436,8 @@ impl Replicator {
     }
 
     /// Whether this user's changes are sent to any peer.
-    pub fn replicates(&self, user: &str) -> bool {
-        self.peers.iter().any(|peer| peer.policy.sends(user))
+    pub fn replicates(&self, names: &AccountNames) -> bool {
+        self.peers.iter().any(|peer| peer.policy.sends(names))
     }
 
     /// For each peer that receives this user's changes and is not in the slot bitmask `told`, yields whether
@@ -438,11 +445,11 @@ impl Replicator {
     ///
     /// A peer that is down is omitted if a reachable peer in `told` is in contact with it and therefore has
     /// its changes.
-    pub fn unreported_peers(&self, user: &str, told: u16) -> impl Iterator<Item = bool> {
+    pub fn unreported_peers(&self, names: &AccountNames, told: u16) -> impl Iterator<Item = bool> {
         let is_among = |sites: u16, peer: &PeerSite| sites & 1 << peer.slot.slot() != 0;
         let relays = self.peers.iter().filter(|peer| is_among(told, peer) && *peer.up.borrow());
         let heard = relays.fold(0, |heard, peer| heard | peer.reaches.load(Ordering::Relaxed));
-        let others = self.peers.iter().filter(move |peer| peer.policy.sends(user) && !is_among(told, peer));
+        let others = self.peers.iter().filter(move |peer| peer.policy.sends(names) && !is_among(told, peer));
         others.filter_map(move |peer| {
             let answers = *peer.up.borrow();
             (answers || !is_among(heard, peer)).then_some(answers)

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use catalog::Entry;
+use model::user_pattern::AccountNames;
 use model::{AccountId, SiteId, VersionVector};
 use parking_lot::Mutex;
 use rpc::replication::{self, SurveyedAccount};
@@ -97,7 +98,7 @@ impl Replicator {
             .filter_map(|(entry, version)| Some((entry, version?)))
             .collect();
         for peer in &self.peers {
-            if let Err(why) = self.survey_peer(peer, &closed).await {
+            if let Err(why) = self.survey_peer(host, peer, &closed).await {
                 tracing::debug!(site = peer.name, %why, "the survey failed; the accounts will be opened");
             }
         }
@@ -120,8 +121,8 @@ impl Replicator {
     }
 
     /// Whether a peer that gets the user's changes has not acknowledged the journal up to `lsn`.
-    pub fn has_unsent(&self, account: GenerationId, user: &str, lsn: u64) -> bool {
-        self.peers.iter().any(|peer| peer.policy.sends(user) && !peer.acked.covers(account, lsn))
+    pub fn has_unsent(&self, account: GenerationId, names: &AccountNames, lsn: u64) -> bool {
+        self.peers.iter().any(|peer| peer.policy.sends(names) && !peer.acked.covers(account, lsn))
     }
 
     /// The accounts that all peers are known to have, and that are not due for a comparison.
@@ -150,16 +151,20 @@ impl Replicator {
         let id = generation_id(entry);
         let lsn = host.last_record(id.account);
         let peers = self.peers.iter().map(|peer| &**peer);
-        peers.filter(move |peer| peer.policy.sends(entry.user().as_str()) && !peer.acked.covers(id, lsn))
+        let names = host.catalog().read().names_of(entry);
+        peers.filter(move |peer| peer.policy.sends(&names) && !peer.acked.covers(id, lsn))
     }
 
     async fn survey_peer(
         &self,
+        host: &dyn Host,
         peer: &PeerSite,
         closed: &[(Entry, ClosedVersion)],
     ) -> Result<(), ReplicationError> {
-        let sent: Vec<_> =
-            closed.iter().filter(|(entry, _)| peer.policy.sends(entry.user().as_str())).collect();
+        let sent: Vec<_> = closed
+            .iter()
+            .filter(|(entry, _)| peer.policy.sends(&host.catalog().read().names_of(entry)))
+            .collect();
         if sent.is_empty() || !*peer.up.borrow() {
             return Ok(());
         }
@@ -196,7 +201,8 @@ impl PeerSite {
         let accepted = |asked: &SurveyedAccount| {
             let entry = settled_entry(host, AccountId::from_bytes(asked.account))?;
             let is_asked = entry.record.generation() == asked.deleted_us;
-            (is_asked && self.policy.accepts(entry.user().as_str())).then_some(entry)
+            let names = host.catalog().read().names_of(&entry);
+            (is_asked && self.policy.accepts(&names)).then_some(entry)
         };
         let entries: Vec<Entry> = accounts.iter().filter_map(accepted).collect();
 

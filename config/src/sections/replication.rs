@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use model::user_pattern::AccountNames;
+
 use super::Config;
 use crate::file::Reader;
 use crate::section::{Tables, section};
@@ -44,8 +46,8 @@ section! {
         /// Replication mode, which decides whether acknowledgements wait for this peer: "async",
         /// "semi-prefer", "semi-require" or "standby".
         mode: ReplicationMode = ReplicationMode::Async,
-        /// Users to replicate with this peer: "ada@example.org", or "*@example.org" for a whole domain. Must
-        /// be the same at both sites.
+        /// Users to replicate with this peer: "ada@example.org", or "*@example.org" for a whole domain. "!"
+        /// excludes. An account's former names count too. Must be the same at both sites.
         users: Vec<String> = vec!["*".to_owned()],
         /// Direction of replication: "both", "send" (accept nothing from the peer) or "receive" (send nothing
         /// to the peer).
@@ -66,10 +68,39 @@ section! {
 section! {
     /// `[[replication.accounts]]`
     ReplicationUsers requires ["users", "mode"] {
-        /// Users to match: "ada@example.org", or "*@example.org" for a whole domain.
+        /// Users to match: "ada@example.org", or "*@example.org" for a whole domain. "!" excludes. A renamed account
+        /// has the strictest mode of all its names.
         users: Vec<String> = Vec::new(),
         /// Replication mode of these users, for all peer sites: "async", "semi-prefer" or "semi-require".
         mode: ReplicationMode = ReplicationMode::Async,
+    }
+}
+
+impl ReplicationUsers {
+    /// An account's mode with a peer whose own mode is `of_site`. Each name has the mode of the first rule that selects
+    /// it, and the strictest of these applies.
+    pub fn mode_of(rules: &[Self], names: &AccountNames, of_site: ReplicationMode) -> ReplicationMode {
+        let of_name = |name| {
+            let rule = rules.iter().find(|rule| names.is_selected_as(name, &rule.users));
+            rule.map_or(of_site, |rule| rule.mode)
+        };
+        names.iter().map(of_name).max_by_key(|mode| mode.strictness()).unwrap_or(of_site)
+    }
+}
+
+impl ReplicationMode {
+    /// Orders the modes by what they promise for an acknowledged message.
+    pub fn strictness(self) -> u8 {
+        match self {
+            Self::Async | Self::Standby => 0,
+            Self::SemiPrefer => 1,
+            Self::SemiRequire => 2,
+        }
+    }
+
+    /// Whether this mode waits for a peer to confirm new messages.
+    pub fn is_semi_sync(self) -> bool {
+        self.strictness() > 0
     }
 }
 
@@ -121,8 +152,7 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         if site.peers.is_empty() && !config.can_invite() {
             reader.complain_at(&key("peers"), "write the listen.peer of the other site's nodes");
         }
-        let is_waited_for = matches!(site.mode, ReplicationMode::SemiPrefer | ReplicationMode::SemiRequire);
-        if site.direction == Direction::Receive && is_waited_for {
+        if site.direction == Direction::Receive && site.mode.is_semi_sync() {
             let advice = "a semi-synchronous mode cannot wait for a site that is sent nothing; set mode = \
                  \"async\"";
             reader.complain_at(&key("direction"), advice);
@@ -134,6 +164,38 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
             let advice =
                 "standby applies to a whole site, not to accounts; use async, semi-prefer or semi-require";
             reader.complain_at(&format!("replication.accounts[{index}].mode"), advice);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_name_has_the_mode_of_its_first_rule_and_the_strictest_applies() {
+        let rule = |patterns: &[&str], mode| ReplicationUsers {
+            users: patterns.iter().map(|pattern| (*pattern).to_owned()).collect(),
+            mode,
+        };
+        let rules = [
+            rule(&["bulk@example.org", "*@lists.example.org"], ReplicationMode::Async),
+            rule(&["*@Example.org", "!left@example.net"], ReplicationMode::SemiRequire),
+        ];
+
+        for (user, former, expected) in [
+            ("bulk@example.org", None, ReplicationMode::Async),
+            ("ada@example.org", None, ReplicationMode::SemiRequire),
+            ("ada@example.net", None, ReplicationMode::SemiPrefer),
+            ("ada@example.net", Some("ada@example.org"), ReplicationMode::SemiRequire),
+            ("bulk@example.org", Some("ada@example.org"), ReplicationMode::SemiRequire),
+            ("bulk@example.org", Some("ada@example.net"), ReplicationMode::SemiPrefer),
+            ("left@example.net", Some("ada@example.org"), ReplicationMode::SemiPrefer),
+        ] {
+            let mut names = AccountNames::only(user);
+            names.add(former.unwrap_or(user));
+            let mode = ReplicationUsers::mode_of(&rules, &names, ReplicationMode::SemiPrefer);
+            assert_eq!(mode, expected, "{names:?}");
         }
     }
 }

@@ -3,6 +3,7 @@
 //! An [`AccountRecord`] replicates. An [`Entry`] adds what is true only at this site. Both only grow, and merging
 //! is commutative, associative and idempotent. Any node may therefore write them, and an old copy is harmless.
 
+mod account_names;
 pub mod coding;
 mod entry;
 pub mod home_copy;

@@ -100,7 +100,7 @@ impl Table {
         None
     }
 
-    fn former_keys<'a>(&'a self, name: &'a UserName) -> impl Iterator<Item = &'a UserName> {
+    pub(crate) fn former_keys<'a>(&'a self, name: &'a UserName) -> impl Iterator<Item = &'a UserName> {
         self.freed.keys.get(name).into_iter().flatten().chain([name])
     }
 

@@ -119,7 +119,7 @@ impl Replicator {
             let reports = compare::plan(&mut there.call, peer, *state, &there.seen).await;
             let [here, there] = reports?;
 
-            let refused_here = peer.policy.user_refusal(account.user()).map(str::to_owned);
+            let refused_here = peer.policy.user_refusal(&account.names()).map(str::to_owned);
             let stream = peer.streams.lock().get(&account.id()).cloned();
             let refused_there = stream.and_then(|stream| stream.lag(time::unix_us() / 1000)?.error);
             Ok([

@@ -92,7 +92,8 @@ impl Replicator {
     /// Fails while an old site that shares the account is down. It refuses a late rename once it has opened the
     /// new name, and until then gives the account to the next user of the old one.
     pub fn check_rename(&self, entry: &Entry) -> Result<(), ReplicationError> {
-        for peer in self.peers.iter().filter(|peer| peer.policy.sends_record(entry)) {
+        let Some(host) = self.host.get() else { return Ok(()) };
+        for peer in self.peers.iter().filter(|peer| peer.policy.sends_record(&host.catalog().read(), entry)) {
             let is_old = peer.exchange.state.lock().releases.has_old_node();
             if is_old && !*peer.up.borrow() {
                 return Err(ReplicationError::RenameNeedsSite { site: peer.name.clone() });

@@ -4,19 +4,21 @@
 //! - A peer cannot reach an account that is not shared with it by giving it a shared name, or by taking its name.
 //! - A record is merged whole or not at all.
 
-use catalog::{AccountRecord, Entry, NamingCause, Table};
+use catalog::{AccountRecord, Entry, NamingCause, Placement, Table};
 use config::SiteRole;
 use model::user::UserName;
+use model::user_pattern::AccountNames;
 
 use crate::error::ReplicationError;
 use crate::peer::policy::PeerPolicy;
 
-fn names(record: &AccountRecord) -> impl Iterator<Item = &UserName> {
-    record.namings.iter().map(|naming| &naming.name).chain([&record.key])
-}
-
-fn local_names(entry: &Entry) -> impl Iterator<Item = &UserName> {
-    names(&entry.record).chain(entry.placement.as_ref().and_then(|placement| placement.alias.as_ref()))
+/// The names of each generation of a record, with the alias under which this site serves it.
+fn local_names(table: &Table, entry: &Entry) -> Vec<AccountNames> {
+    let mut all = table.names_by_generation(&entry.record);
+    if let Some(Placement { alias: Some(alias), generation, .. }) = &entry.placement {
+        all.push(table.names_in(&entry.record, *generation, alias.as_str()));
+    }
+    all
 }
 
 /// Whether the record has anything that the table lacks.
@@ -28,15 +30,15 @@ pub(crate) fn is_news(table: &Table, record: &AccountRecord) -> bool {
 }
 
 impl PeerPolicy {
-    pub(super) fn sends_record(&self, entry: &Entry) -> bool {
-        local_names(entry).any(|name| self.sends(name.as_str()))
+    pub(super) fn sends_record(&self, table: &Table, entry: &Entry) -> bool {
+        local_names(table, entry).iter().any(|names| self.sends(names))
     }
 
     /// An account that this site knows counts by the names that it has here.
     pub(crate) fn accepts_record(&self, table: &Table, record: &AccountRecord) -> bool {
         match table.get(record.id()) {
-            Some(known) => local_names(&known).any(|name| self.accepts(name.as_str())),
-            None => names(record).any(|name| self.accepts(name.as_str())),
+            Some(known) => local_names(table, &known).iter().any(|names| self.accepts(names)),
+            None => table.names_by_generation(record).iter().any(|names| self.accepts(names)),
         }
     }
 
@@ -121,9 +123,21 @@ mod tests {
     #[test]
     fn a_record_is_shared_by_any_of_its_names() {
         let policy = policy(SiteRole::Originate);
-        assert!(policy.sends_record(&renamed(ADA, "lovelace@example.org").into()));
-        assert!(policy.sends_record(&created("ada~kept-1@example.org").into()));
-        assert!(!policy.sends_record(&created(PRIVATE).into()));
+        assert!(policy.sends_record(&table(), &renamed(ADA, "lovelace@example.org").into()));
+        assert!(policy.sends_record(&table(), &created("ada~kept-1@example.org").into()));
+        assert!(!policy.sends_record(&table(), &created(PRIVATE).into()));
+    }
+
+    #[test]
+    fn an_excluded_account_stays_excluded_under_a_shared_name() {
+        let site = ReplicationSite { users: vec!["*".into(), "!ceo@*".into()], ..Default::default() };
+        let policy = PeerPolicy::new(SiteId::new(1).unwrap(), &site);
+        let record = renamed(PRIVATE, "boss@example.org");
+        let mut table = table();
+        table.merge(record.clone().into());
+
+        assert!(!policy.accepts_record(&table, &record));
+        assert!(!policy.sends_record(&table, &record.into()));
     }
 
     #[test]

@@ -185,7 +185,7 @@ impl PeerSite {
             shards += 1;
         }
 
-        let shared = entries.iter().filter(|entry| self.policy.sends_record(entry));
+        let shared = entries.iter().filter(|entry| self.policy.sends_record(&table, entry));
         let records = coding::encode(&shared.map(|entry| &entry.record).collect::<Vec<_>>())?;
         Ok(CatalogPage { digests: table.digests().to_vec(), shards, records: records.into() })
     }

@@ -54,7 +54,9 @@ impl Replicator {
             let entry = &host.catalog().read().entry(key);
 
             let mut calls = Vec::new();
-            for peer in self.peers.iter().filter(|peer| peer.policy.sends_record(entry)) {
+            for peer in
+                self.peers.iter().filter(|peer| peer.policy.sends_record(&host.catalog().read(), entry))
+            {
                 calls.push(
                     async move { Some((peer.name.clone(), self.push(&**host, peer, entry).await.err()?)) },
                 );
@@ -116,9 +118,8 @@ impl Replicator {
         for shard in 0..=u8::MAX {
             let entries: Vec<Entry> = host.catalog().read().shard(shard).collect();
             for entry in &entries {
-                if peer.policy.sends_record(entry)
-                    && let Err(why) = self.push(host, peer, entry).await
-                {
+                let is_sent = peer.policy.sends_record(&host.catalog().read(), entry);
+                if is_sent && let Err(why) = self.push(host, peer, entry).await {
                     outcome = Err(why.for_user(entry.user()));
                 }
             }

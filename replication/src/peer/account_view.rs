@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use account::owner::setup;
 use config::SiteRole;
+use model::user_pattern::AccountNames;
 use model::{AccountId, SiteId};
 
 use crate::replicator::{PEER_TIMEOUT, PeerSite, Replicator};
@@ -17,12 +18,16 @@ use crate::time;
 /// The sites that share the account of one user.
 pub struct AccountPeers {
     replicator: Arc<Replicator>,
-    user: String,
+    /// A rename changes them while the account is open.
+    names: Box<dyn Fn() -> AccountNames + Send + Sync>,
 }
 
 impl Replicator {
-    pub fn peers_of(self: &Arc<Self>, user: &str) -> Arc<AccountPeers> {
-        Arc::new(AccountPeers { replicator: Arc::clone(self), user: user.to_owned() })
+    pub fn peers_of(
+        self: &Arc<Self>,
+        names: impl Fn() -> AccountNames + Send + Sync + 'static,
+    ) -> Arc<AccountPeers> {
+        Arc::new(AccountPeers { replicator: Arc::clone(self), names: Box::new(names) })
     }
 
     /// Whether the peer may be the home of a mailbox and assign its UIDs.
@@ -52,6 +57,10 @@ impl PeerSite {
 }
 
 impl AccountPeers {
+    fn names(&self) -> AccountNames {
+        (self.names)()
+    }
+
     fn peer(&self, site: SiteId) -> Option<&Arc<PeerSite>> {
         self.replicator.peers.iter().find(|peer| peer.slot == site)
     }
@@ -63,17 +72,17 @@ impl AccountPeers {
 
 impl setup::PeerTopology for AccountPeers {
     fn count(&self) -> usize {
-        self.replicator.peers.iter().filter(|peer| peer.policy.sends(&self.user)).count()
+        self.replicator.peers.iter().filter(|peer| peer.policy.sends(&self.names())).count()
     }
 
     fn has(&self, site: SiteId) -> bool {
-        self.peer_matches(site, |peer| peer.policy.sends(&self.user) || peer.policy.accepts(&self.user))
+        self.peer_matches(site, |peer| peer.policy.sends(&self.names()) || peer.policy.accepts(&self.names()))
     }
 
     fn is_responsive(&self, site: SiteId, account: AccountId) -> bool {
         let now_ms = self.replicator.now_ms();
         let serves = |peer: &PeerSite| {
-            let shares = peer.policy.sends(&self.user) && peer.policy.accepts(&self.user);
+            let shares = peer.policy.sends(&self.names()) && peer.policy.accepts(&self.names());
             shares && peer.is_reachable(now_ms) && peer.is_progressing(account)
         };
         let relays = |peer: &Arc<PeerSite>| peer.reaches.load(Ordering::Relaxed) & 1 << site.slot() != 0;
@@ -85,11 +94,11 @@ impl setup::PeerTopology for AccountPeers {
     }
 
     fn sends_to(&self, site: SiteId) -> bool {
-        self.peer_matches(site, |peer| peer.policy.sends(&self.user))
+        self.peer_matches(site, |peer| peer.policy.sends(&self.names()))
     }
 
     fn receives_from(&self, site: SiteId) -> bool {
-        self.peer_matches(site, |peer| peer.policy.accepts(&self.user))
+        self.peer_matches(site, |peer| peer.policy.accepts(&self.names()))
     }
 
     fn may_be_home(&self, site: SiteId) -> bool {

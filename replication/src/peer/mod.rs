@@ -1,7 +1,6 @@
 //! The state of a peer site that does not depend on one stream: heartbeat, clock skew and policy.
 
-pub(crate) mod account_view;
-pub(crate) mod ack_mode;
+pub mod account_view;
 pub(crate) mod clock;
 pub mod clock_skew;
 pub(crate) mod heartbeat;

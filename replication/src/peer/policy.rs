@@ -6,7 +6,8 @@
 //! - An account that is not shared behaves as if the peer did not exist.
 
 use config::{Direction, ReplicationSite, SiteRole};
-use model::{SiteId, user_pattern};
+use model::SiteId;
+use model::user_pattern::AccountNames;
 use rpc::replication::Receipt;
 
 pub(crate) const NOT_ACCEPTED: &str =
@@ -29,10 +30,6 @@ impl PeerPolicy {
         self.may.contains(&role)
     }
 
-    fn shares(&self, user: &str) -> bool {
-        self.users.iter().any(|pattern| user_pattern::matches(pattern, &model::user::original_name(user)))
-    }
-
     pub(crate) fn sends_any(&self) -> bool {
         self.direction != Direction::Receive
     }
@@ -41,19 +38,19 @@ impl PeerPolicy {
         self.direction != Direction::Send
     }
 
-    /// Whether this user's changes are sent to the peer.
-    pub(crate) fn sends(&self, user: &str) -> bool {
-        self.sends_any() && self.shares(user)
+    /// Whether this account's changes are sent to the peer.
+    pub(crate) fn sends(&self, names: &AccountNames) -> bool {
+        self.sends_any() && names.is_selected_by(&self.users)
     }
 
-    /// Whether this user's changes are accepted from the peer.
-    pub(crate) fn accepts(&self, user: &str) -> bool {
-        self.accepts_any() && self.shares(user)
+    /// Whether this account's changes are accepted from the peer.
+    pub(crate) fn accepts(&self, names: &AccountNames) -> bool {
+        self.accepts_any() && names.is_selected_by(&self.users)
     }
 
-    /// Why the peer's own changes to this user's account are refused, if they are.
-    pub(crate) fn user_refusal(&self, user: &str) -> Option<&'static str> {
-        if !self.accepts(user) {
+    /// Why the peer's own changes to this account are refused, if they are.
+    pub(crate) fn user_refusal(&self, names: &AccountNames) -> Option<&'static str> {
+        if !self.accepts(names) {
             return Some(NOT_ACCEPTED);
         }
         (!self.may(SiteRole::Originate)).then_some(MAY_NOT_ORIGINATE)
@@ -88,24 +85,21 @@ mod tests {
     #[test]
     fn a_policy_limits_users_direction_and_roles() {
         let site = |slot| SiteId::new(slot).unwrap();
+        let [ada, other] = ["ada@example.org", "ada@example.net"].map(AccountNames::only);
         let configured =
             ReplicationSite { users: vec!["*@Example.org".into()], ..ReplicationSite::default() };
         let policy = PeerPolicy::new(site(1), &configured);
-        assert!(
-            policy.sends("ada@example.org")
-                && policy.accepts("ada@example.org")
-                && policy.allows_any_origin()
-        );
-        assert!(!policy.sends("ada@example.net") && !policy.accepts("ada@example.net"));
+        assert!(policy.sends(&ada) && policy.accepts(&ada) && policy.allows_any_origin());
+        assert!(!policy.sends(&other) && !policy.accepts(&other));
         assert_eq!((policy.origin_refusal(site(1)), policy.origin_refusal(site(2))), (None, None));
 
         let one_way =
             |direction| PeerPolicy::new(site(1), &ReplicationSite { direction, ..configured.clone() });
-        let ways = |policy: PeerPolicy| (policy.sends("ada@example.org"), policy.accepts("ada@example.org"));
+        let ways = |policy: PeerPolicy| (policy.sends(&ada), policy.accepts(&ada));
         assert_eq!(ways(one_way(Direction::Send)), (true, false));
         assert_eq!(ways(one_way(Direction::Receive)), (false, true));
-        assert_eq!(one_way(Direction::Send).user_refusal("ada@example.org"), Some(NOT_ACCEPTED));
-        assert_eq!(one_way(Direction::Receive).user_refusal("ada@example.org"), None);
+        assert_eq!(one_way(Direction::Send).user_refusal(&ada), Some(NOT_ACCEPTED));
+        assert_eq!(one_way(Direction::Receive).user_refusal(&ada), None);
 
         let may = |may: &[SiteRole]| {
             PeerPolicy::new(site(1), &ReplicationSite { may: may.into(), ..configured.clone() })
@@ -116,6 +110,6 @@ mod tests {
         let relays = may(&[SiteRole::Relay]);
         assert_eq!(relays.origin_refusal(site(2)), None);
         assert!(matches!(relays.origin_refusal(site(1)), Some(Receipt::Unavailable(_))));
-        assert_eq!(relays.user_refusal("ada@example.org"), Some(MAY_NOT_ORIGINATE));
+        assert_eq!(relays.user_refusal(&ada), Some(MAY_NOT_ORIGINATE));
     }
 }

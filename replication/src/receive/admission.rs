@@ -11,6 +11,7 @@ use auth::UserRecord;
 use catalog::{AccountRecord, Entry, coding};
 use model::AccountId;
 use model::user::account_id;
+use model::user_pattern::AccountNames;
 use rpc::replication::{Receipt, StreamOpening};
 
 use super::ChangeReceiver;
@@ -66,17 +67,32 @@ impl ChangeReceiver {
         opening: &StreamOpening,
     ) -> Result<AccountRecord, Receipt> {
         let not_accepted = || Receipt::unavailable(ReplicationError::NotAccepted);
-        if !from.policy.accepts(&opening.user) {
-            return Err(not_accepted());
-        }
-
-        let record = if opening.record.is_empty() {
+        let is_user_shared = from.policy.accepts(&AccountNames::only(&opening.user));
+        let record: AccountRecord = if !opening.record.is_empty() {
+            coding::decode(&opening.record).map_err(Receipt::unavailable)?
+        } else if is_user_shared {
             self.record_of_old_opening(from, opening).await?
         } else {
-            coding::decode(&opening.record).map_err(Receipt::unavailable)?
+            return Err(not_accepted());
         };
-        if from.policy.accepts_record(&self.host.catalog().read(), &record) {
-            return Ok(record);
+
+        {
+            let table = self.host.catalog().read();
+            let mut entry = table.entry(&record.key);
+            entry.record.merge(record.clone());
+            if !from.policy.accepts(&table.names_in(&entry.record, opening.deleted_us, &opening.user)) {
+                return Err(not_accepted());
+            }
+
+            // The user's name finds the home of a new account, so it must not be that of a stranger.
+            let own = table.names_in(&entry.record, opening.deleted_us, entry.record.name().as_str());
+            let may_name_user = is_user_shared || own.contains(&opening.user) || entry.stored().is_some();
+            if may_name_user && from.policy.accepts_record(&table, &record) {
+                return Ok(record);
+            }
+        }
+        if !is_user_shared {
+            return Err(not_accepted());
         }
 
         // Only the user database knows whose account a `userdb_account` names.

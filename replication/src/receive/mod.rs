@@ -314,7 +314,7 @@ impl InboundStream<'_> {
 
     /// Sends the requested ranges of the account's state. Returns `false` if the peer has disconnected.
     async fn send_ranges(&self, wanted: Bytes, receipts: &ReceiptSender) -> Result<bool, ReplicationError> {
-        if !self.from.policy.sends(self.account.user()) {
+        if !self.from.policy.sends(&self.account.names()) {
             return Err(ReplicationError::NotSentToCaller);
         }
         let mut shown = compare::encode_ranges(&self.account, wanted).await?;

@@ -463,14 +463,18 @@ async fn check_account(
     let account = account_id(&record.account);
     let id = GenerationId::current(host.catalog(), account);
     let name = record.user.as_str();
-    for peer in replicator.peers.iter().filter(|peer| !peer.policy.sends(name)) {
+    let names = {
+        let table = host.catalog().read();
+        table.names_in(&table.entry(&record.account).record, *generation, name)
+    };
+    for peer in replicator.peers.iter().filter(|peer| !peer.policy.sends(&names)) {
         peer.acked.settle(id);
     }
 
     let last = host.last_record(account);
     let unix_ms = time::unix_us() / 1000;
     let has_it = |peer: &Arc<PeerSite>| {
-        !peer.policy.sends(name) || (peer.acked.covers(id, last) && !peer.scrub.is_due(account, unix_ms))
+        !peer.policy.sends(&names) || (peer.acked.covers(id, last) && !peer.scrub.is_due(account, unix_ms))
     };
     if last > 0 && replicator.peers.iter().all(has_it) {
         return Ok(Checked::Unopened);

@@ -41,7 +41,6 @@ use rpc::replication::{
 use store::body::Body;
 
 use super::compare;
-use super::peer::ack_mode::is_semi_sync;
 use super::receive::FULL;
 use super::replicator::{PeerSite, Replicator};
 use crate::error::ReplicationError;
@@ -91,7 +90,7 @@ pub(crate) async fn probe_peer(
     account: &Arc<dyn Replica>,
     seen: &VersionVector,
 ) -> Result<PeerProbe, ReplicationError> {
-    if !peer.policy.sends(account.user()) {
+    if !peer.policy.sends(&account.names()) {
         return Err(ReplicationError::NotSent);
     }
     if !*peer.up.borrow() {
@@ -561,7 +560,7 @@ impl StreamSender {
     }
 
     fn is_semi_sync(&self) -> bool {
-        is_semi_sync(self.replicator.modes.for_user(&self.stream.user, self.peer.mode))
+        self.replicator.mode(&self.peer, &self.stream.account.names()).is_semi_sync()
     }
 
     /// Messages that have a semi-sync waiter.

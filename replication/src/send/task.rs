@@ -30,7 +30,7 @@ pub(crate) fn wake_stream(
     account: &Arc<dyn Replica>,
     lane: Lane,
 ) {
-    if !peer.policy.sends(account.user()) {
+    if !peer.policy.sends(&account.names()) {
         return peer.acked.settle(account.generation_id());
     }
 

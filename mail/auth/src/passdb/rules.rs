@@ -69,12 +69,7 @@ impl Database {
     }
 
     pub(crate) fn is_asked_for(&self, user: &UserName) -> bool {
-        let patterns = self.rules.username_filter.iter();
-        let matches = |pattern: &str| model::user_pattern::matches(pattern, user.as_str());
-        let mut wanted = patterns.clone().filter(|pattern| !pattern.starts_with('!')).peekable();
-
-        (wanted.peek().is_none() || wanted.any(|pattern| matches(pattern)))
-            && !patterns.filter_map(|pattern| pattern.strip_prefix('!')).any(matches)
+        model::user_pattern::passes(&self.rules.username_filter, user.as_str())
     }
 
     /// See [`Passdb::refresh`].

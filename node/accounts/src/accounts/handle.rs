@@ -53,6 +53,10 @@ impl Replica for Account {
         Self::generation(self)
     }
 
+    fn names(&self) -> model::user_pattern::AccountNames {
+        Self::names(self)
+    }
+
     fn awaits_first_copy(&self) -> bool {
         self.rollback_check.awaits_first_copy.load(Ordering::Acquire)
     }

@@ -19,6 +19,7 @@ mod handle;
 pub mod homes;
 pub mod isolation;
 pub mod maildrop;
+mod names;
 pub mod observers;
 pub mod open_retry;
 mod other_users;
@@ -262,7 +263,9 @@ impl Account {
     fn closed(registry: &Registry, key: &UserName, user: &str, location: AccountLocation) -> Arc<Self> {
         let generation = registry.shared.directory.catalog.read().entry(key).applied;
         let id = replication::host::GenerationId { account: model::user::account_id(key), generation };
-        let rollback_check = rollback_check::RollbackCheck::new(&registry.shared, id, user, &location);
+        let names = registry.shared.directory.names_of(key, generation, user);
+        let rollback_check =
+            rollback_check::RollbackCheck::new(&registry.shared, id, user, &names, &location);
         let fs = registry.shared.directory.account_fs(id.account, user, &location.home);
         let load = Arc::clone(&fs.load);
         Arc::new_cyclic(|this| Self {
@@ -532,7 +535,7 @@ impl Account {
             account: self.id,
             user: self.user.clone(),
             site: shared.site,
-            sites: shared.replicator.peers_of(&self.user),
+            sites: self.peers(),
             rollback: Arc::clone(&self.rollback_check.known),
             node: shared.node,
             home,

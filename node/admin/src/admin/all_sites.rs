@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use config::{Direction, ReplicationSite, SiteRole};
 use futures::future::join_all;
-use model::user_pattern;
 use serde::{Deserialize, Serialize};
 
 use super::activity::ListActivity;
@@ -102,7 +101,8 @@ impl Question {
     ) -> Result<Answer, AdminError> {
         self.check_policy(peer)?;
         let context = AdminContext::in_process(node);
-        let is_shared = |user: &str| peer.users.iter().any(|pattern| user_pattern::matches(pattern, user));
+        let directory = &context.running.services.directory;
+        let is_shared = |user: &str| directory.names_of_user(user).is_selected_by(&peer.users);
 
         if let Self::Activity(ListActivity { user, .. }) | Self::Kick(KickUser { user }) = self {
             // An alias can lead to another domain.

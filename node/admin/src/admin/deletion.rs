@@ -170,7 +170,7 @@ async fn prepare(context: &AdminContext, user: &UserRecord) -> Result<(), Accoun
         account => account?,
     };
 
-    if replicator.replicates(&account.user) && account.ensure_open().await.is_ok() {
+    if account.is_replicated() && account.ensure_open().await.is_ok() {
         replicator.agree(&account.replica(), &VersionVector::default(), time::now() + AGREEMENT_WAIT).await;
     }
     if account.snapshot().is_some()

@@ -37,6 +37,7 @@ pub mod query;
 pub mod quota;
 pub mod relocation;
 pub mod rename;
+mod rename_rules;
 pub mod restore;
 pub mod revocation;
 pub mod routing;

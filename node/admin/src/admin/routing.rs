@@ -62,7 +62,11 @@ impl AdminContext {
                 operation.run(self, &current).await
             }
             CommandPlacement::At(_, started) => {
-                wire::decode(&wire::collect(started.run(self.take_input().await)).await?)
+                let collected = wire::collect_with_warnings(started.run(self.take_input().await)).await?;
+                for warning in collected.warnings {
+                    self.warn(warning).await?;
+                }
+                wire::decode(&collected.output)
             }
         }
     }

@@ -85,7 +85,17 @@ pub fn error_line(message: impl std::fmt::Display) -> String {
 }
 
 /// Collects the output of a command on another node. Fails with that command's error if it gave no reply.
-pub async fn collect(mut replies: Replies) -> Result<Vec<u8>, AdminError> {
+pub async fn collect(replies: Replies) -> Result<Vec<u8>, AdminError> {
+    Ok(collect_with_warnings(replies).await?.output)
+}
+
+/// What a command on another node has written.
+pub(super) struct Collected {
+    pub(super) output: Vec<u8>,
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) async fn collect_with_warnings(mut replies: Replies) -> Result<Collected, AdminError> {
     let mut output = Vec::new();
     let mut errors = String::new();
     loop {
@@ -93,7 +103,10 @@ pub async fn collect(mut replies: Replies) -> Result<Vec<u8>, AdminError> {
             Some(Event::Stdout(bytes)) => output.extend_from_slice(&bytes),
             Some(Event::Stderr(bytes)) => errors += &String::from_utf8_lossy(&bytes),
             Some(Event::Progress(_)) => {}
-            Some(Event::Finished(code)) if code == 0 || !output.is_empty() => return Ok(output),
+            Some(Event::Finished(code)) if code == 0 || !output.is_empty() => {
+                let warnings = errors.lines().map(|line| line.trim_start_matches(ERROR_PREFIX).to_owned());
+                return Ok(Collected { output, warnings: warnings.collect() });
+            }
             Some(Event::Finished(code)) => {
                 let message = errors.trim().trim_start_matches(ERROR_PREFIX);
                 return Err(AdminError::new(ErrorKind::from_exit_code(code)?, message));

@@ -6,6 +6,7 @@ use account::Refused;
 use account::access::SharedAccount;
 use account::api::{Append, NewMessage};
 use async_trait::async_trait;
+use auth::UserName;
 use codec::imap::Body;
 use codec::imap::command::{AppendCommand, AppendLiteral, AppendMessage};
 use codec::imap::date::DateTime;
@@ -15,9 +16,12 @@ use session::imap::Modes;
 use super::shared_call::{CallStatus, SharedCall};
 use crate::delivery::OtherAccounts;
 use crate::services::Services;
+use crate::time;
 
 /// Bytes to read and send at a time.
 const CHUNK_BYTES: usize = 64 << 10;
+/// For this long after a rename, mail for a shared mailbox waits for the user database to have the new name.
+const NEW_NAME_WAIT_US: u64 = 24 * 3600 * 1_000_000;
 
 #[async_trait]
 impl OtherAccounts for Services {
@@ -50,9 +54,33 @@ impl OtherAccounts for Services {
             CallStatus::Unavailable => Err(unavailable(&reply.text)),
         }
     }
+
+    async fn renamed_since(&self, name: &str, at_us: u64) -> Result<Option<UserName>, Refused> {
+        let Some(user) = self.auth.name(name).and_then(|name| self.new_name_of(&name, at_us)) else {
+            return Ok(None);
+        };
+
+        let entry = self.directory.catalog.read().named(&user);
+        let is_recent = time::unix_us().saturating_sub(entry.record.named_at_us()) < NEW_NAME_WAIT_US;
+        if is_recent
+            && entry.is_rename_pending()
+            && self.auth.lookup(user.as_str()).await.map_err(unavailable)?.is_none()
+        {
+            return Err(unavailable(format!("{name} was renamed, and the user database lacks {user}")));
+        }
+        Ok(Some(user))
+    }
 }
 
 impl Services {
+    /// A name that has had no account since a rename still stands for the renamed user.
+    fn new_name_of(&self, name: &UserName, at_us: u64) -> Option<UserName> {
+        let table = self.directory.catalog.read();
+        let last_us = table.freed_at_us(name).checked_sub(1)?;
+        let at_us = if table.named(name).record.exists() { at_us } else { at_us.min(last_us) };
+        table.user_today(name, at_us).filter(|user| user != name)
+    }
+
     async fn send_body(&self, call: &mut SharedCall, message: &NewMessage) -> Result<(), Refused> {
         let mut offset = 0;
         while offset < message.body.size {

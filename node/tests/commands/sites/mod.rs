@@ -13,6 +13,7 @@ mod mass_removal;
 mod modes;
 mod policy;
 mod quiescence;
+mod renamed_users;
 mod roaming;
 pub(crate) mod rollback;
 mod runbook;

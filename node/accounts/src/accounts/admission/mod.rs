@@ -13,7 +13,6 @@ mod uid_wait;
 use account::api::AccountResponse;
 use account::{Change, Refused, Request};
 use futures::future::BoxFuture;
-use replication::host::Replica as _;
 use store::volume_io::NotRun;
 use tokio::sync::oneshot;
 
@@ -66,7 +65,7 @@ impl Account {
                 return self.reply_without_owner(NotRun::Overloaded, scan);
             }
             let adds = request.added().is_some() || matches!(request, Request::Change(Change::Copy { .. }));
-            if adds && let Some(why) = self.shared.replicator.refusal(&self.user) {
+            if adds && let Some(why) = self.shared.replicator.refusal(&self.names()) {
                 return Err(Refused::Unavailable(why));
             }
 
@@ -106,6 +105,6 @@ impl Account {
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
     async fn wait_for_peer_ack(&self, response: &AccountResponse) -> bool {
-        self.shared.replicator.wait_for_ack(self.generation_id(), &self.user, response).await
+        self.shared.replicator.wait_for_ack(self, response).await
     }
 }

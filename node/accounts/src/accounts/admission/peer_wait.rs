@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use account::owner::recovery::outside_stores::Postponed;
 use model::VersionVector;
+use model::user_pattern::AccountNames;
 use replication::agreement::Agreement;
 
 use crate::accounts::homes::AccountLocation;
@@ -22,12 +23,13 @@ const ANSWER_WAIT: Duration = Duration::from_secs(10);
 pub(super) fn initially_postponed(
     shared: &RegistryContext,
     user: &str,
+    names: &AccountNames,
     location: &AccountLocation,
 ) -> Postponed {
     let has_mbox = || location.mbox(shared.location.as_ref(), user).is_some();
     if shared.replicator.is_refilling() && (shared.storage.bucket.is_some() || has_mbox()) {
         Postponed::Everything
-    } else if shared.replicator.replicates(user) && has_mbox() {
+    } else if shared.replicator.replicates(names) && has_mbox() {
         Postponed::NewMboxMail
     } else {
         Postponed::Nothing

@@ -15,6 +15,7 @@ use std::time::Duration;
 use account::Request;
 use account::handle::AccountHandle;
 use account::owner::recovery::outside_stores::Postponed;
+use model::user_pattern::AccountNames;
 use model::{MailboxName, SiteId, VersionVector};
 use replication::agreement::Agreement;
 use replication::host::{GenerationId, RETURN_WAIT, Replica as _};
@@ -73,20 +74,21 @@ impl RollbackCheck {
         shared: &RegistryContext,
         id: GenerationId,
         user: &str,
+        names: &AccountNames,
         location: &AccountLocation,
     ) -> Self {
         let replicator = &shared.replicator;
-        let (mut pending, known) = match replicator.replicates(user) {
+        let (mut pending, known) = match replicator.replicates(names) {
             false => (RollbackWait::Settled, account::owner::replica::rollback::RollbackState::confirmed()),
             true if replicator.has_strict_uids => {
                 (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::strict())
             }
             true => (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::default()),
         };
-        known.postpone(peer_wait::initially_postponed(shared, user, location));
+        known.postpone(peer_wait::initially_postponed(shared, user, names, location));
 
         let surveyed_by = replicator.take_surveyed_sites(id);
-        if surveyed_by != 0 && replicator.unreported_peers(user, surveyed_by).next().is_none() {
+        if surveyed_by != 0 && replicator.unreported_peers(names, surveyed_by).next().is_none() {
             known.confirm();
             pending = RollbackWait::Settled;
         }
@@ -162,7 +164,7 @@ impl Account {
         let replicator = &self.shared.replicator;
         let told = check.confirmed_by.load(Ordering::Acquire);
         *check.wait.borrow() == RollbackWait::Settled
-            && replicator.unreported_peers(&self.user, told).next().is_none()
+            && replicator.unreported_peers(&self.names(), told).next().is_none()
             && !check.known.needs_agreement()
             && check.known.postponed() == Postponed::Nothing
             && !self.awaits_first_copy()
@@ -186,7 +188,7 @@ impl Account {
     pub fn on_no_rollback(&self, site: SiteId) {
         let bit = 1 << site.slot();
         let told = self.rollback_check.confirmed_by.fetch_or(bit, Ordering::AcqRel) | bit;
-        let answering: Vec<bool> = self.shared.replicator.unreported_peers(&self.user, told).collect();
+        let answering: Vec<bool> = self.shared.replicator.unreported_peers(&self.names(), told).collect();
         // Messages may have been waiting for UIDs.
         if answering.is_empty() && self.rollback_check.known.confirm() {
             self.schedule(|queue| queue.tick = true);

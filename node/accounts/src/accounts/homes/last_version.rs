@@ -46,13 +46,13 @@ impl Account {
     pub(in crate::accounts) fn note_last_version(&self, owner: &Owner) {
         let snapshot = owner.snapshot();
         let Some(shown) = &snapshot.shown else { return };
-        if !self.shared.replicator.replicates(&self.user) || !owner.is_healthy() || !self.may_serve() {
+        if !self.is_replicated() || !owner.is_healthy() || !self.may_serve() {
             return;
         }
 
         let fs = &*self.shared.fs;
         let file = self.version_file();
-        let had_unsent = self.shared.replicator.has_unsent(self.generation_id(), &self.user, snapshot.lsn);
+        let had_unsent = self.shared.replicator.has_unsent(self.generation_id(), &self.names(), snapshot.lsn);
         let note =
             VersionNote { lsn: snapshot.lsn, modseq: shown.modseq.0, seen: shown.seen.clone(), had_unsent };
         if read(fs, &file).as_ref() != Some(&note)

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use account::Owner;
+use model::user_pattern::AccountNames;
 use nfs_compat::{Fs, Result};
 use store::format::maildir::NameEscape;
 use store::paths::StorageOptions;
@@ -32,12 +33,8 @@ pub struct SiteStorage {
 }
 
 impl SiteStorage {
-    pub fn retention_of(&self, user: &str) -> Duration {
-        let user = model::user::original_name(user);
-        let applies = |rule: &&config::Retention| {
-            rule.users.iter().any(|pattern| model::user_pattern::matches(pattern, &user))
-        };
-        self.retention.iter().filter(applies).map(|rule| rule.keep.length).max().unwrap_or_default()
+    pub fn retention_of(&self, names: &AccountNames) -> Duration {
+        config::Retention::longest(&self.retention, names)
     }
 }
 
@@ -90,11 +87,8 @@ impl Account {
         }
     }
 
-    /// A rename does not end a retention period, so the former names count too.
     pub fn retention(&self) -> Duration {
-        let record = self.shared.directory.catalog.read().entry(&self.key).record;
-        let names = record.former_names(self.generation()).map(|name| name.as_str()).chain([&*self.user]);
-        names.map(|name| self.shared.storage.retention_of(name)).max().unwrap_or_default()
+        self.shared.storage.retention_of(&self.names())
     }
 
     /// The account's file in the list of holds.

@@ -51,7 +51,7 @@ impl Account {
 
     /// Call this before the account is opened. Blocking.
     pub(in crate::accounts) fn begin_backup_only(&self) {
-        let state = if self.shared.replicator.replicates(&self.user) {
+        let state = if self.is_replicated() {
             let witness = self.shared.witness.read(self.id).ok().flatten();
             BackupOnly::Replicated { lsn_before_opening: witness.map_or(0, |witness| witness.lsn) }
         } else {

@@ -13,7 +13,7 @@ impl Account {
         };
         is_closed
             && self.snapshot.receiver_count() == 0
-            && (!self.shared.replicator.replicates(&self.user) || self.has_heard_all_peers())
+            && (!self.is_replicated() || self.has_heard_all_peers())
             && self.trouble().is_none()
     }
 }
@@ -37,7 +37,7 @@ impl Registry {
                 accounts.open.insert(id, Arc::clone(&account));
                 drop(accounts);
                 // A stream refers to it for as long as its peer is down.
-                if account.shared.replicator.replicates(&account.user) {
+                if account.is_replicated() {
                     account.become_quiet(now_us);
                 }
             }

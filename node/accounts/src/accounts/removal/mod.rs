@@ -116,7 +116,8 @@ impl Account {
     /// Whether mail that is merged into that account is retained at least as long as it is here.
     pub fn is_retained_in(&self, into: &AccountRef) -> bool {
         let target = self.shared.directory.catalog.read().entry(&into.key);
-        self.shared.storage.retention_of(target.user().as_str()) >= self.retention()
+        let names = self.shared.directory.names_of(&into.key, into.generation, target.user().as_str());
+        self.shared.storage.retention_of(&names) >= self.retention()
     }
 }
 

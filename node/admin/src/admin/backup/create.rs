@@ -286,7 +286,8 @@ async fn is_expected(
     entry: &Entry,
 ) -> Result<bool, AdminError> {
     let running = &context.running;
-    if running.replicator.is_refilling() && running.replicator.replicates(entry.user().as_str()) {
+    let names = running.services.directory.catalog.read().names_of(entry);
+    if running.replicator.is_refilling() && running.replicator.replicates(&names) {
         return Ok(true);
     }
 

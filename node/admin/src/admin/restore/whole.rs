@@ -69,12 +69,13 @@ impl AccountRestore<'_> {
     /// Returns `None` if a peer site has sent the account.
     async fn ask_peers(&self) -> Result<Option<PendingBodies>, AdminError> {
         let replicator = &self.context.running.replicator;
-        let if_absent = if replicator.gets_all_from_peers(self.one.name()) {
+        let names = self.one.account.names();
+        let if_absent = if replicator.gets_all_from_peers(&names) {
             PendingBodies::Expunge
         } else {
             PendingBodies::Await
         };
-        if !replicator.replicates(self.one.name()) {
+        if !replicator.replicates(&names) {
             return Ok(Some(if_absent));
         }
 

@@ -54,10 +54,8 @@ impl Services {
         self.backups.with(repository, prune).await
     }
 
-    /// The longest period of the account's present and former names.
     pub(super) fn retention_of(&self, entry: &Entry) -> Duration {
-        let names = entry.record.former_names(entry.applied).chain([entry.user()]);
-        names.map(|name| self.registry.storage().retention_of(name.as_str())).max().unwrap_or_default()
+        self.registry.storage().retention_of(&self.directory.catalog.read().names_of(entry))
     }
 }
 

@@ -11,7 +11,7 @@ pub(super) async fn run(services: &Services) {
     services.searched_homes().await;
     loop {
         for rule in &services.registry.storage().retention {
-            for name in rule.users.iter().filter(|name| !name.contains(['*', '?'])) {
+            for name in rule.users.iter().filter(|name| !name.contains(['*', '?', '!'])) {
                 check(services, name.trim(), rule.keep.length).await;
             }
         }
@@ -21,10 +21,11 @@ pub(super) async fn run(services: &Services) {
 
 async fn check(services: &Services, name: &str, keep: Duration) {
     let Ok(Some(found)) = services.auth.lookup(name).await else { return };
-    let record = services.directory.catalog.read().entry(&found.account).record;
+    let generation = services.directory.catalog.read().entry(&found.account).record.generation();
+    let names = services.directory.names_of(&found.account, generation, found.user.as_str());
 
-    let mut names = record.former_names(record.generation()).chain([&found.user]);
-    if names.all(|name| services.registry.storage().retention_of(name.as_str()) < keep) {
+    if !names.contains(&name.to_ascii_lowercase()) && services.registry.storage().retention_of(&names) < keep
+    {
         tracing::warn!(
             alias = name,
             user = found.user.as_str(),

@@ -17,7 +17,9 @@ const PRINTED_UNITS: [(&str, u64); 6] =
 /// Reads a duration of at most this many years. The bound keeps deadlines from overflowing.
 fn read(value: &DeValue<'_>, years_max: u64) -> Result<Duration, String> {
     let text = text(DURATION, value)?.trim();
-    if let Some(number) = period::ambiguous_minutes(text).filter(|_| text.ends_with('M')) {
+    let is_lone_capital =
+        text.strip_suffix('M').is_some_and(|number| number.trim_end().parse::<u64>().is_ok());
+    if let Some(number) = period::ambiguous_minutes(text).filter(|_| is_lone_capital) {
         return Err(format!("{text:?} is ambiguous; write \"{number}min\" or \"{number} months\""));
     }
 

@@ -143,19 +143,10 @@ impl Size {
     pub const fn mebibytes(count: u64) -> Self {
         Self(count << 20)
     }
-}
 
-const SIZE: &str = "a size such as \"512K\", \"64M\" or \"1G\"";
-const SIZE_UNITS: [(&str, u64); 5] =
-    [("", 1), ("K", 1 << 10), ("M", 1 << 20), ("G", 1 << 30), ("T", 1 << 40)];
-
-impl Value for Size {
-    fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
-        if value.is_integer() {
-            return u32::read(value, base).map(|bytes| Self(bytes.into()));
-        }
-
-        let text = text(SIZE, value)?.trim();
+    /// Reads a number with an optional unit.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim();
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
         // As in Dovecot, "5G", "5 GB" and "5GiB" are all powers of 1024.
@@ -171,6 +162,20 @@ impl Value for Size {
             return Err(format!("{text:?} is not a size; write {SIZE}"));
         };
         number.checked_mul(*factor).map(Self).ok_or_else(|| format!("{text:?} is too large"))
+    }
+}
+
+const SIZE: &str = "a size such as \"512K\", \"64M\" or \"1G\"";
+const SIZE_UNITS: [(&str, u64); 5] =
+    [("", 1), ("K", 1 << 10), ("M", 1 << 20), ("G", 1 << 30), ("T", 1 << 40)];
+
+impl Value for Size {
+    fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
+        if value.is_integer() {
+            return u32::read(value, base).map(|bytes| Self(bytes.into()));
+        }
+
+        Self::parse(text(SIZE, value)?)
     }
 
     fn toml(&self) -> Option<String> {

@@ -47,7 +47,7 @@ impl Config {
 
         let warning = |key, number| {
             format!(
-                "{key} = \"{number}m\" keeps mail for {number} minutes: write \"{number} months\" or \"{number}min\""
+                "{key}: \"{number}m\" keeps mail for {number} minutes: write \"{number} months\" or \"{number}min\""
             )
         };
         periods
@@ -74,8 +74,10 @@ mod tests {
             "[mail]\nhold_expunged = \"@\"",
             "[[mail.mailbox]]\nname = \"Trash\"\nautoexpunge = \"@\"",
         ] {
-            let found = warnings(&text.replace('@', "6m"));
-            assert!(matches!(&found[..], [one] if one.contains("for 6 minutes")), "{found:?}");
+            for ambiguous in ["6m", "1y6m", "1y 6M"] {
+                let found = warnings(&text.replace('@', ambiguous));
+                assert!(matches!(&found[..], [one] if one.contains("for 6 minutes")), "{found:?}");
+            }
             for plain in ["6min", "6 months", "30 days", "1w"] {
                 assert_eq!(warnings(&text.replace('@', plain)), [""; 0]);
             }

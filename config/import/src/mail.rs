@@ -129,7 +129,7 @@ impl Importer {
         entry.put_some("subscribe", auto.as_ref().filter(|value| *value == "create").map(|_| false));
         entry.put_some("create", auto.map(|_| true));
         for key in ["autoexpunge", "mailbox_autoexpunge"] {
-            if let Some(age) = block.get(key).and_then(crate::values::duration) {
+            if let Some(age) = block.get(key).and_then(crate::values::mail_period) {
                 block.remove(key);
                 entry.put("autoexpunge", age);
             }

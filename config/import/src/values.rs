@@ -66,6 +66,18 @@ pub(crate) fn duration(value: &str) -> Option<Value> {
     Some(if millis % 1000 == 0 { format!("{}s", millis / 1000) } else { format!("{millis}ms") }.into())
 }
 
+/// A period after which mail is removed. One without a unit or in months is not guessed at, and a plain `m` keeps its
+/// spelling, which gets a warning.
+pub(crate) fn mail_period(value: &str) -> Option<Value> {
+    let (number, unit) = with_unit(value)?;
+    match unit.as_str() {
+        _ if number == 0 => duration(value),
+        "m" => Some(format!("{number}m").into()),
+        unit if unit.is_empty() || unit.starts_with("mo") => None,
+        _ => duration(value),
+    }
+}
+
 pub(crate) fn milliseconds(value: &str) -> Option<u64> {
     let units = [
         ("ms", 1),
@@ -106,4 +118,22 @@ pub(crate) fn pairs(text: &str) -> Vec<(String, String)> {
         .map(|word| word.split_once('=').unwrap_or((word, "yes")))
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::mail_period;
+
+    #[test]
+    fn a_period_that_removes_mail_is_not_guessed_at() {
+        for (typed, expected) in [
+            ("2 days", Some("172800s")),
+            ("0", Some("0s")),
+            ("6M", Some("6m")),
+            ("6 months", None),
+            ("30", None),
+        ] {
+            assert_eq!(mail_period(typed), expected.map(Into::into), "{typed}");
+        }
+    }
 }

@@ -21,34 +21,49 @@ const UNITS: [(&[&str], u64); 8] = [
 /// Reads one or more numbers, each with its unit, in any letter case. The longer units come first. A period that is
 /// too long for any use is cut to `u64::MAX` milliseconds.
 pub fn parse(text: &str) -> Option<Duration> {
+    let add = |total_ms: u64, term: &Term| total_ms.saturating_add(term.number.saturating_mul(term.unit_ms));
+    Some(Duration::from_millis(terms(text)?.iter().fold(0, add)))
+}
+
+/// The number in a period such as `6m` or `1y6m`, which is read as minutes although months may be meant.
+pub fn ambiguous_minutes(text: &str) -> Option<u64> {
+    let terms = terms(text)?;
+    let term = match &terms[..] {
+        [term] | [Term { unit_ms: YEAR_MS, .. }, term, ..] => term,
+        _ => return None,
+    };
+    (term.unit == "m" && term.number > 0).then_some(term.number)
+}
+
+/// A number and its unit.
+struct Term {
+    number: u64,
+    /// As it was written, in lower case.
+    unit: String,
+    unit_ms: u64,
+}
+
+fn terms(text: &str) -> Option<Vec<Term>> {
     let text = text.to_ascii_lowercase();
     let mut rest = text.trim();
-    let mut total_ms = 0_u64;
-    let mut previous_ms = u64::MAX;
+    let mut terms: Vec<Term> = Vec::new();
 
     loop {
         let (number, after) = rest.split_at(rest.find(|character: char| !character.is_ascii_digit())?);
         let after = after.trim_start();
         let end = after.find(|character: char| !character.is_ascii_alphabetic()).unwrap_or(after.len());
         let (unit, after) = after.split_at(end);
-        let (_, unit_ms) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
-        if *unit_ms >= previous_ms {
+        let &(_, unit_ms) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
+        if terms.last().is_some_and(|previous| unit_ms >= previous.unit_ms) {
             return None;
         }
 
-        total_ms = total_ms.saturating_add(number.parse::<u64>().ok()?.saturating_mul(*unit_ms));
-        previous_ms = *unit_ms;
+        terms.push(Term { number: number.parse().ok()?, unit: unit.to_owned(), unit_ms });
         rest = after.trim_start();
         if rest.is_empty() {
-            return Some(Duration::from_millis(total_ms));
+            return Some(terms);
         }
     }
-}
-
-/// The number in a period such as `6m`, which is read as minutes although months may be meant.
-pub fn ambiguous_minutes(text: &str) -> Option<u64> {
-    let number = text.trim().strip_suffix(['m', 'M'])?.trim_end();
-    number.parse().ok().filter(|minutes| *minutes > 0)
 }
 
 #[cfg(test)]
@@ -82,8 +97,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_lone_m_may_mean_months() {
-        assert_eq!(["6m", "3 M"].map(ambiguous_minutes), [Some(6), Some(3)]);
-        assert_eq!(["6min", "6mo", "1h30m", "5ms", "0m"].map(ambiguous_minutes), [None; 5]);
+    fn an_m_may_mean_months_alone_or_after_years() {
+        assert_eq!(["6m", "6 M", "1y6m", "2 years 6 M"].map(ambiguous_minutes), [Some(6); 4]);
+        assert_eq!(
+            ["6min", "6mo", "1h30m", "5ms", "0m", "1y6mo", "1y2d6m"].map(ambiguous_minutes),
+            [None; 7]
+        );
     }
 }

@@ -23,7 +23,9 @@ pub(super) fn warnings<'a>(arguments: impl Iterator<Item = &'a str>) -> Vec<Stri
         let key = key.to_ascii_lowercase();
         let is_doubtful = LONG_AGES.contains(&&*key) || (ANY_AGES.contains(&&*key) && age.ends_with('M'));
         if let Some(number) = period::ambiguous_minutes(age).filter(|_| is_doubtful) {
-            warnings.push(format!("{age} is {number} minutes: write {number}mo for months, or {number}min"));
+            let verb = if age.len() > number.to_string().len() + 1 { "has" } else { "is" };
+            warnings
+                .push(format!("{age} {verb} {number} minutes: write {number}mo for months, or {number}min"));
         }
     }
     warnings
@@ -39,6 +41,7 @@ mod tests {
             ("restore ada --at 3M", 1),
             ("altmove -A --before=6m", 1),
             ("expunge ada SAVEDBEFORE 6m", 1),
+            ("expunge ada savedbefore 1y6m", 1),
             ("undo ada --since 3M", 1),
             ("undo ada --since 30m", 0),
             ("restore ada --at 3min --mailbox 3M", 0),

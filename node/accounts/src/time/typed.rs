@@ -2,13 +2,16 @@
 //!
 //! A time without a zone is in UTC, because Roost prints it so.
 
+use std::ops::Range;
+
 use chrono::{DateTime, NaiveTime};
 use codec::imap::date::Date;
 use model::period;
 
 const DAY_MS: i64 = 86_400_000;
-/// A shorter number is more likely a period without its unit.
-const UNIX_DIGITS_MIN: usize = 7;
+/// The years 1990 to 2099. Another number is more likely a period without its unit, a date without its hyphens, or a time in
+/// milliseconds.
+pub const UNIX_SECONDS: Range<i64> = 631_152_000..4_102_444_800;
 
 /// For error messages.
 pub const EXAMPLES: &str = "a time such as \"2026-12-01 09:30:00\" (UTC), a date such as 2026-12-01, or an age such as 2h or \"6 months\"";
@@ -51,10 +54,10 @@ impl Precision {
 impl TypedTime {
     pub fn parse(typed: &str, now_ms: i64) -> Option<Self> {
         let typed = typed.trim();
-        if typed.len() >= UNIX_DIGITS_MIN
-            && let Ok(unix_s) = typed.parse::<i64>()
+        if let Ok(unix_s) = typed.parse::<i64>()
+            && UNIX_SECONDS.contains(&unix_s)
         {
-            let start_ms = unix_s.saturating_mul(1000);
+            let start_ms = unix_s * 1000;
             return Some(Self { start_ms, precision: Precision::Second, form: Form::Unix });
         }
         calendar(typed).or_else(|| relative(&typed.to_ascii_lowercase(), now_ms))
@@ -190,6 +193,13 @@ mod tests {
         for typed in [
             "",
             "12",
+            "0",
+            "2026",
+            "20261201",
+            "202612011",
+            "202612011200",
+            "1795491600000",
+            "-1795491600",
             "03:40",
             "2026-13-01",
             "2026-11-24 25:00",

@@ -34,7 +34,7 @@ pub struct MessagesExpunged {
 impl ExpungeMessages {
     /// Fails if the query is invalid, or depends on a clock that cannot be trusted.
     pub fn checked_query(&self) -> Result<ParsedQuery, AdminError> {
-        let typed = ParsedQuery::parse(&self.query, time::unix_s())?;
+        let typed = ParsedQuery::parse_for_removal(&self.query, time::unix_s())?;
         if time::trusted::clock_lead().is_some() && ParsedQuery::has_age(&self.query)? {
             return Err(AdminError::try_again(
                 "nothing was expunged: the query has an age, and this host's clock has jumped ahead. Correct the clock; \

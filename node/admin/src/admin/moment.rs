@@ -14,12 +14,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::time;
-use crate::time::typed::{self, Form, Precision, TypedTime};
+use crate::time::typed::{self, Precision, TypedTime};
 
 /// RFC 3339 has four digits for the year.
 const YEAR_MAX: i32 = 9999;
-/// A smaller number may be a date without its hyphens.
-const UNIX_MS_MIN: i64 = 100_000_000_000;
 
 /// A time in RFC 3339, a date in UTC, or an age such as `2h`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -60,11 +58,7 @@ impl Moment {
     }
 
     fn parse(typed: &str, now_ms: i64) -> Option<Self> {
-        let TypedTime { start_ms, precision, form } = TypedTime::parse(typed, now_ms)?;
-        if form == Form::Unix && start_ms < UNIX_MS_MIN {
-            return None;
-        }
-
+        let TypedTime { start_ms, precision, .. } = TypedTime::parse(typed, now_ms)?;
         let start = DateTime::from_timestamp_millis(start_ms.max(0))?;
         (start.year() <= YEAR_MAX).then_some(Self { start, precision })
     }

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use account::MailboxView;
 use account::reader::query::Query;
 use codec::imap::{Body, Frame, Framer, Limits, SearchKey};
+use config::Size;
 use model::{MailboxName, Uid, wildcard};
 use session::imap::criteria::Criteria;
 
@@ -21,6 +22,8 @@ use crate::time::typed::{self, Form, TypedTime};
 /// Maximum nesting of parentheses, NOT and OR.
 const DEPTH_MAX: usize = 100;
 const DAY_S: i64 = 86_400;
+/// A later time in a query that removes mail is taken for a typing error. As UNIX seconds, 2026120112 is in 2034.
+const REMOVAL_AHEAD_MAX_S: i64 = 366 * DAY_S;
 
 /// A parsed QUERY that is not yet bound to a mailbox.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,10 +41,20 @@ pub enum ParsedQuery {
 impl ParsedQuery {
     /// Parses the arguments. At least one key is required, so selecting every message takes an explicit ALL.
     pub fn parse(words: &[String], now_unix_s: i64) -> Result<Self, AdminError> {
-        if words.is_empty() {
-            return Err(AdminError::usage("a QUERY is missing: write search keys, or ALL"));
-        }
         Parser::new(words, now_unix_s).all_keys()
+    }
+
+    /// Like [`Self::parse`], but refuses a time that is so far off that it would select all mail or none.
+    pub(crate) fn parse_for_removal(words: &[String], now_unix_s: i64) -> Result<Self, AdminError> {
+        let mut parser = Parser::new(words, now_unix_s);
+        let query = parser.all_keys()?;
+
+        match parser.implausible {
+            Some(key) => Err(AdminError::usage(format!(
+                "{key} is too long ago, or more than a year ahead; correct it, or write ALL for all mail"
+            ))),
+            None => Ok(query),
+        }
     }
 
     /// Whether the query has an age, such as `30d`, so that its result depends on the clock.
@@ -121,17 +134,27 @@ struct Parser {
     words: VecDeque<QueryToken>,
     now_unix_s: i64,
     has_age: bool,
+    /// A key and its time, if that is unfit to select mail for removal.
+    implausible: Option<String>,
 }
 
 impl Parser {
     fn new(words: &[String], now_unix_s: i64) -> Self {
-        Self { words: words.iter().cloned().map(QueryToken::Typed).collect(), now_unix_s, has_age: false }
+        Self {
+            words: words.iter().cloned().map(QueryToken::Typed).collect(),
+            now_unix_s,
+            has_age: false,
+            implausible: None,
+        }
     }
 
     fn all_keys(&mut self) -> Result<ParsedQuery, AdminError> {
         let mut keys = Vec::new();
         while self.split_next()? {
             keys.push(self.key(0)?);
+        }
+        if keys.is_empty() {
+            return Err(AdminError::usage("a QUERY is missing: write search keys, or ALL"));
         }
         Ok(all_of(keys))
     }
@@ -219,11 +242,24 @@ impl Parser {
             line.extend_from_slice(text.as_bytes());
         }
 
-        self.has_age |= matches!(upper, "OLDER" | "YOUNGER");
         match upper {
-            "EMAILID" | "KEYWORD" | "LARGER" | "MODSEQ" | "OLDER" | "SMALLER" | "THREADID" | "UID"
-            | "UNKEYWORD" | "YOUNGER" => {
+            "EMAILID" | "KEYWORD" | "MODSEQ" | "THREADID" | "UID" | "UNKEYWORD" => {
                 line.extend_from_slice(format!(" {}", self.argument(name)?).as_bytes())
+            }
+            "LARGER" | "SMALLER" => {
+                let size = Size::parse(&self.argument(name)?);
+                let Size(bytes) = size.map_err(|why| AdminError::usage(format!("{upper}: {why}")))?;
+                line.extend_from_slice(format!(" {bytes}").as_bytes());
+            }
+            "OLDER" | "YOUNGER" => {
+                let typed = self.argument(name)?;
+                let start_s = typed.parse().map(|seconds| self.now_unix_s.saturating_sub(seconds));
+                // Such a number is a UNIX time, and not an age.
+                if start_s.is_ok_and(|start_s| start_s < typed::UNIX_SECONDS.start) {
+                    self.implausible = Some(format!("{upper} {typed}"));
+                }
+                self.has_age = true;
+                line.extend_from_slice(format!(" {typed}").as_bytes());
             }
             "SENTBEFORE" | "SENTON" | "SENTSINCE" => {
                 let typed = self.argument(name)?;
@@ -259,6 +295,9 @@ impl Parser {
         let time = TypedTime::parse(typed, self.now_unix_s.saturating_mul(1000));
         let time = time.ok_or_else(|| invalid_date(key, typed))?;
         self.has_age |= time.form == Form::Relative;
+        if !(0..=self.now_unix_s.saturating_add(REMOVAL_AHEAD_MAX_S)).contains(&time.start_s()) {
+            self.implausible = Some(format!("{} {typed}", key.to_ascii_uppercase()));
+        }
         Ok(time.start_s())
     }
 }
@@ -383,6 +422,39 @@ mod tests {
     fn dates_can_be_relative() {
         assert_eq!(parse(&["savedbefore", "1d"]).unwrap(), ParsedQuery::Query(Query::SavedBefore(913_600)));
         assert_eq!(parse(&["sentbefore", "1d"]).unwrap(), parse(&["sentbefore", "1970-01-11"]).unwrap());
+    }
+
+    #[test]
+    fn sizes_can_have_units() {
+        for (typed, bytes) in [("1M", "1048576"), ("10k", "10240"), ("2 GiB", "2147483648"), ("5B", "5")] {
+            assert_eq!(parse(&["larger", typed]).unwrap(), parse(&["larger", bytes]).unwrap());
+        }
+        assert!(parse(&["smaller", "1X"]).is_err());
+    }
+
+    #[test]
+    fn only_a_plausible_time_selects_mail_for_removal() {
+        // 2026-11-24 03:40:00 in UTC.
+        let is_taken =
+            |query: &str| ParsedQuery::parse_for_removal(&[query.to_owned()], 1_795_491_600).is_ok();
+        for query in
+            ["since 1970-01-01", "before 2027-01-01", "savedbefore 0s", "on 1795491600", "older 3600"]
+        {
+            assert!(is_taken(query), "{query}");
+        }
+        for query in [
+            "since 20261201",
+            "before 2026120112",
+            "before 202612011200",
+            "savedbefore 1795491600000",
+            "not sentsince 2062-12-01",
+            "or seen (since 0026-12-01)",
+            "savedsince 2026y",
+            "since -1795491600",
+            "younger 1795491600",
+        ] {
+            assert!(!is_taken(query), "{query}");
+        }
     }
 
     #[test]

@@ -39,6 +39,10 @@ pub enum Request {
     Undecodable {
         id: u32,
     },
+    /// An `AUTH` whose `rip` is no address.
+    UnknownClient {
+        id: u32,
+    },
     /// `CPID` (the MTA's process id), or a command from a later protocol version.
     Other,
 }
@@ -67,6 +71,7 @@ impl fmt::Debug for Request {
             Self::Continue { id, response: _ } => write!(f, "Continue({id})"),
             Self::Cancel { id } => write!(f, "Cancel({id})"),
             Self::Undecodable { id } => write!(f, "Undecodable({id})"),
+            Self::UnknownClient { id } => write!(f, "UnknownClient({id})"),
             Self::Other => f.write_str("Other"),
         }
     }
@@ -92,7 +97,7 @@ impl Request {
             b"AUTH" => {
                 let id = number(&next("no id")?)?;
                 let mechanism = text(next("no mechanism")?)?.to_ascii_uppercase();
-                auth(id, mechanism, minor, words).map_or(Self::Undecodable { id }, Self::Auth)
+                auth(id, mechanism, minor, words)
             }
             b"CONT" => {
                 let id = number(&next("no id")?)?;
@@ -106,8 +111,8 @@ impl Request {
     }
 }
 
-/// Parses the optional fields of `AUTH`. Returns `None` if the initial response is not valid base64.
-fn auth(id: u32, mechanism: String, minor: u32, words: impl Iterator<Item = Vec<u8>>) -> Option<Auth> {
+/// Parses the optional fields of `AUTH`.
+fn auth(id: u32, mechanism: String, minor: u32, words: impl Iterator<Item = Vec<u8>>) -> Request {
     let mut auth = Auth { id, mechanism, remote: None, secured: false, initial: None };
     for word in words {
         let (name, value) = match word.iter().position(|byte| *byte == b'=') {
@@ -116,16 +121,22 @@ fn auth(id: u32, mechanism: String, minor: u32, words: impl Iterator<Item = Vec<
         };
         let value = value.unwrap_or_default();
         match name.unwrap_or_default() {
-            b"rip" => auth.remote = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()),
+            b"rip" => match crate::client_address::parse(&String::from_utf8_lossy(value)) {
+                Some(remote) => auth.remote = Some(remote),
+                None => return Request::UnknownClient { id },
+            },
             // The value, as in `secured=tls`, only names the method.
             b"secured" => auth.secured = true,
             // Exim always sends `resp=`. An empty value is an empty response only from version 1.2 on.
             b"resp" if value.is_empty() && minor < 2 => {}
-            b"resp" => auth.initial = Some(decoded(value)?),
+            b"resp" => match decoded(value) {
+                Some(initial) => auth.initial = Some(initial),
+                None => return Request::Undecodable { id },
+            },
             _ => {}
         }
     }
-    Some(auth)
+    Request::Auth(auth)
 }
 
 fn number(word: &[u8]) -> Result<u32, BadLine> {
@@ -272,7 +283,8 @@ mod tests {
             assert_eq!(parse(corrupt), Ok(Request::Undecodable { id: 1 }));
         }
         assert_eq!(parse(b""), Ok(Request::Other));
-        assert!(parse(b"AUTH\t1\tPLAIN\tnew=thing\tother\trip=nowhere").is_ok());
+        assert!(parse(b"AUTH\t1\tPLAIN\tnew=thing\tother").is_ok());
+        assert_eq!(parse(b"AUTH\t1\tPLAIN\trip=nowhere"), Ok(Request::UnknownClient { id: 1 }));
     }
 
     #[test]

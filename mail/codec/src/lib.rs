@@ -3,6 +3,7 @@
 //! This crate handles syntax only. No input causes a panic, unbounded recursion or buffering beyond the
 //! limits.
 
+pub mod client_address;
 pub mod dovecot_auth;
 #[doc(hidden)]
 pub mod fuzz;

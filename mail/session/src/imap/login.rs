@@ -86,8 +86,13 @@ impl Imap {
 
     pub(super) fn id(&mut self, fields: &[IdField]) -> StartResult {
         if self.user.is_none()
-            && let Some(request) = self.connection.forward_by_id(fields)
+            && let Some(forwarded) = self.connection.forward_by_id(fields)
         {
+            let Ok(request) = forwarded else {
+                let text = "x-originating-ip is not an address";
+                self.untagged(Status::Bye, None, text);
+                return Err(TaggedReply { after: AfterReply::LogOut, ..super::bad(text) });
+            };
             self.out.request(request);
         }
         let field = |name: &str, value: &str| (name.to_owned(), Some(value.to_owned()));

@@ -193,7 +193,7 @@ impl Lmtp {
             && let Some(request) = self.connection.xclient(line)
         {
             self.tally.begin("XCLIENT");
-            let Some(request) = request else {
+            let Ok(request) = request else {
                 return self.bad_command(&Reply::new(501, Some("5.5.4"), "XCLIENT needs a valid ADDR"));
             };
             self.out.request(request);

@@ -223,9 +223,13 @@ impl ManageSieve {
             && let Some(request) = self.connection.xclient(command)
         {
             self.tally.begin("XCLIENT");
-            let Some(request) = request else { return self.bad_command("XCLIENT needs a valid ADDR") };
-            self.out.request(request);
-            return self.ok("Updated");
+            return match request {
+                Ok(request) => {
+                    self.out.request(request);
+                    self.ok("Updated");
+                }
+                Err(unreadable) => self.bye(None, "XCLIENT needs a valid ADDR", unreadable.into()),
+            };
         }
 
         match Command::parse(command) {

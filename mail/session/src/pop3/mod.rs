@@ -275,9 +275,16 @@ impl Pop3 {
             && let Some(request) = self.connection.xclient(line)
         {
             self.tally.begin("XCLIENT");
-            let Some(request) = request else { return self.bad_command("XCLIENT needs a valid ADDR") };
-            self.out.request(request);
-            return self.ok("Updated");
+            return match request {
+                Ok(request) => {
+                    self.out.request(request);
+                    self.ok("Updated");
+                }
+                Err(unreadable) => {
+                    self.err(None, "XCLIENT needs a valid ADDR");
+                    self.close(unreadable.into());
+                }
+            };
         }
 
         let parsed = match line {

@@ -112,6 +112,11 @@ async fn serve_connection(stream: Stream, sasl: &Arc<SaslService>, number: u64) 
                         None => write.write_all(dovecot_auth::fail(id, MtaAuthFailure::Credentials, None).as_bytes()).await?,
                     },
                     Request::Cancel { id } => drop(take_exchange(&mut waiting, id)),
+                    Request::UnknownClient { id } => {
+                        tracing::warn!("an MTA has sent a client address that cannot be read; the login is refused");
+                        let answer = dovecot_auth::fail(id, MtaAuthFailure::Credentials, Some("invalid client address"));
+                        write.write_all(answer.as_bytes()).await?;
+                    }
                     Request::Undecodable { id } => {
                         drop(take_exchange(&mut waiting, id));
                         let answer = dovecot_auth::fail(id, MtaAuthFailure::Credentials, Some("invalid base64 data"));

@@ -95,3 +95,32 @@ fn only_a_trusted_proxy_names_its_client_and_only_once() {
     open.command(&format!("{}b LOGIN {ADA} secret", id("192.0.2.7")), "b OK");
     assert!(node.roost(&["who"]).ok().contains("192.0.2.7"));
 }
+
+#[test]
+fn a_forwarded_address_that_cannot_be_read_lets_nobody_in() {
+    let node = Node::prepare()
+        .with_edit("[auth]\n", "[auth]\nfailure_delay = '0s'\ntrusted_networks = ['127.0.0.1']\n");
+    node.set_users(format!("{ADA}:{{PLAIN}}secret::::::allow_nets=127.0.0.1,192.0.2.7\n"));
+    let node = node.started();
+
+    let plain = "AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=";
+    let conversations = [
+        ("imap", format!("a ID (\"x-originating-ip\" \"?\")\r\nb LOGIN {ADA} secret\r\nc LOGOUT"), "b OK"),
+        ("pop3", format!("XCLIENT ADDR=?\r\nUSER {ADA}\r\nPASS secret\r\nQUIT"), "Maildrop has"),
+        (
+            "managesieve",
+            format!("XCLIENT ADDR=?\r\nAUTHENTICATE \"PLAIN\" \"{plain}\"\r\nCAPABILITY\r\nLOGOUT"),
+            "OWNER",
+        ),
+    ];
+    for (address, expected) in
+        [("192.0.2.7:1", true), ("192.0.2.8:1", false), ("unknown", false), ("", false)]
+    {
+        for (protocol, lines, success) in &conversations {
+            let mut client = node.connect(protocol);
+            client.send_line(&lines.replace('?', address));
+            let replies = String::from_utf8(client.read_rest()).unwrap();
+            assert_eq!(replies.contains(success), expected, "{address}: {replies}");
+        }
+    }
+}

@@ -1,5 +1,6 @@
-//! The manual's block for nginx.
+//! Reverse proxies: the manual's block for nginx, and the fields that name a client.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Command;
 
 use serde_json::json;
@@ -56,4 +57,37 @@ fn the_manuals_nginx_passes_urls_addresses_uploads_and_events() {
     CliOutput::from(curl.output().unwrap()).ok();
     let log = server.node.log();
     assert!(log.contains("service=\"jmap\" remote=127.0.0.9") && !log.contains("192.0.2.1"), "{log}");
+}
+
+#[test]
+fn a_forwarded_address_is_read_or_refused_and_never_taken_for_the_proxys() {
+    let node = Node::prepare()
+        .with_edit("[auth]\n", "[auth]\ntrusted_networks = ['127.0.0.0/8']\nfailure_delay = '0s'\n");
+    node.set_users(format!("{ADA}:{{PLAIN}}secret::::::allow_nets=127.0.0.0/8,192.0.2.1\n"));
+    let server = Server::start_on(node);
+
+    for (fields, status) in [
+        ("X-Forwarded-For: 192.0.2.1:51234", "200"),
+        ("X-Forwarded-For: unknown, 192.0.2.1, [::ffff:127.0.0.2]:1", "200"),
+        ("Forwarded: for=192.0.2.7, proto=https;For=\"192.0.2.1:1\"", "200"),
+        ("X-Forwarded-For: 192.0.2.7:51234", "401"),
+        ("X-Forwarded-For: [2001:db8::7]:443", "401"),
+        ("X-Forwarded-For: ü, 192.0.2.7", "401"),
+        ("X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-For: 192.0.2.7:1", "401"),
+        ("X-Real-IP: 192.0.2.7", "401"),
+        ("X-Forwarded-For: unknown, 127.0.0.2", "400"),
+        ("X-Forwarded-For: 192.0.2.1,", "400"),
+        ("Forwarded: for=_hidden", "400"),
+    ] {
+        let mut stream = std::net::TcpStream::connect(server.address).unwrap();
+        let request = format!(
+            "GET /.well-known/jmap HTTP/1.1\r\nHost: x\r\nX-Forwarded-Proto: https\r\n{fields}\r\n\
+             Authorization: Basic YWRhQGV4YW1wbGUub3JnOnNlY3JldA==\r\n\r\n"
+        );
+        stream.write_all(request.as_bytes()).unwrap();
+
+        let mut line = String::new();
+        BufReader::new(stream).read_line(&mut line).unwrap();
+        assert_eq!(line.split(' ').nth(1), Some(status), "{fields}");
+    }
 }

@@ -4,7 +4,6 @@
 //! otherwise cost a password hash or an LDAP bind.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,6 +21,7 @@ use session::{LoginFailed, SessionActivity};
 use sha2::{Digest as _, Sha256};
 
 use super::connection::Connection;
+use super::forwarded;
 use super::problem::Refusal;
 use crate::time;
 
@@ -90,7 +90,7 @@ impl FromRequestParts<()> for Caller {
         let connection = connection.ok_or_else(|| {
             Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the request has no connection")
         })?;
-        let facts = connection.facts_of(&parts.headers);
+        let facts = connection.facts_of(&parts.headers)?;
 
         // A client must not be asked for a password that it would then send in the clear.
         let auth = &connection.service.services.auth;
@@ -111,27 +111,27 @@ impl FromRequestParts<()> for Caller {
 
 impl Connection {
     /// A trusted reverse proxy names its own client.
-    fn facts_of(&self, headers: &HeaderMap) -> LoginContext {
+    fn facts_of(&self, headers: &HeaderMap) -> Result<LoginContext, Refusal> {
         let mut facts = self.client.facts;
         let auth = &self.service.services.auth;
         if !auth.is_trusted(facts.remote) {
-            return facts;
+            return Ok(facts);
         }
 
-        let latest_first = |name| {
-            let fields = headers.get_all(name).iter().rev();
-            fields.flat_map(|field| field.to_str().unwrap_or_default().rsplit(',')).map(str::trim)
-        };
         // Each entry was added by the host that the next one names, so only those of trusted hosts count.
-        for remote in latest_first("x-forwarded-for").map_while(|address| address.parse::<IpAddr>().ok()) {
+        for remote in forwarded::addresses(headers) {
+            let Some(remote) = remote else {
+                tracing::info!(proxy = %facts.remote, "a forwarded address cannot be read; the request is refused");
+                return Err(Refusal::new(StatusCode::BAD_REQUEST, "the forwarded address cannot be read"));
+            };
             facts.forwarder = Some(facts.sender());
-            facts.remote = remote.to_canonical();
+            facts.remote = remote;
             if !auth.is_trusted(facts.remote) {
                 break;
             }
         }
-        facts.tls |= latest_first("x-forwarded-proto").next() == Some("https");
-        facts
+        facts.tls |= forwarded::has_tls(headers);
+        Ok(facts)
     }
 
     async fn authenticate(

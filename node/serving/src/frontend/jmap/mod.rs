@@ -7,6 +7,7 @@ mod accounts;
 mod connection;
 mod effort;
 mod events;
+mod forwarded;
 mod guards;
 mod host;
 mod indexes;

@@ -35,8 +35,9 @@ impl Guest {
 
         let messages = if let Change::Copy { from, uids, .. } | Change::Move { from, uids, .. } = change {
             let source = seen.by_id(from.mailbox)?.1.view.as_ref()?;
-            let is_seen =
-                |uid: &Uid| source.flags_of(*uid).is_some_and(|marks| marks.flags.contains(SystemFlag::Seen));
+            let is_seen = |uid: &Uid| {
+                source.flags_of_known(*uid).is_some_and(|marks| marks.flags.contains(SystemFlag::Seen))
+            };
             let mut uids: Vec<Uid> = uids.iter().copied().filter(is_seen).collect();
             uids.sort_unstable();
             SeenMessages::Copied(uids)

@@ -1,7 +1,7 @@
 //! The owner's API. Requests, replies and errors are plain values, so the API could be a process boundary.
 //!
 //! A session names messages by the UIDs that its client has seen. The owner resolves them in its current
-//! state and skips any that no longer exist.
+//! state, also if they were renumbered since, and skips any that no longer exist.
 
 pub mod acl;
 pub mod admin;

@@ -32,6 +32,7 @@ use model::{
     AccountId, ContentId, Dot, EntryId, Epoch, Keyword, MailboxId, MailboxName, MessageId, ModSeq,
     SpecialUse, SystemFlags, Uid, UidValidity, VersionVector,
 };
+use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::acl::AccessLists;
@@ -174,6 +175,8 @@ pub struct MailboxView {
     pub recent: Arc<AtomicU32>,
     pub(crate) messages: MessageList,
     pub(crate) vanished: Vanished,
+    /// Renumbered messages by their former UIDs. Each has its present UID, or the last one if it waits for another.
+    pub(crate) renumbered: RedBlackTreeMapSync<Uid, MessageView>,
     /// The flags that replace `\Seen` in `messages`, if this is the view of a guest with flags of their own.
     pub(crate) reader: Option<Arc<SeenMarks>>,
     /// Where the messages of a virtual mailbox are.
@@ -326,6 +329,21 @@ impl MailboxView {
 
     pub fn by_uid(&self, uid: Uid) -> Option<MessageView> {
         self.messages.by_uid(uid).map(|message| self.shown(message))
+    }
+
+    /// Like [`by_uid`](Self::by_uid), for a UID from an earlier view. A message that was renumbered since is returned
+    /// under that UID (R-U11).
+    pub fn by_known_uid(&self, uid: Uid) -> Option<MessageView> {
+        self.by_uid(uid).or_else(|| self.by_former_uid(uid))
+    }
+
+    /// Like [`by_known_uid`](Self::by_known_uid), for the mutable attributes.
+    pub fn flags_of_known(&self, uid: Uid) -> Option<MessageFlags> {
+        self.flags_of(uid).or_else(|| Some(self.by_former_uid(uid)?.flag_state()))
+    }
+
+    fn by_former_uid(&self, uid: Uid) -> Option<MessageView> {
+        Some(MessageView { uid, ..self.shown(self.renumbered.get(&uid)?.clone()) })
     }
 
     /// A faster [`by_uid`](Self::by_uid) for many lookups of nearby UIDs.
@@ -483,6 +501,7 @@ impl MailboxView {
             recent: Arc::new(AtomicU32::new(recent)),
             messages: MessageList::default(),
             vanished: Vanished::default(),
+            renumbered: RedBlackTreeMapSync::new_sync(),
             reader: None,
             origins: None,
         }

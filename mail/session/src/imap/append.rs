@@ -172,7 +172,7 @@ impl Imap {
         let named = uids(&chosen, &selected.held).first().copied();
 
         let latest = self.latest();
-        let is_there = |uid: &Uid| latest.as_ref().is_some_and(|view| view.rank_of(*uid).is_ok());
+        let is_there = |uid: &Uid| latest.as_ref().is_some_and(|view| view.flags_of_known(*uid).is_some());
         match named.filter(is_there) {
             Some(uid) => Ok(Replaced { from, uid, by_uid }),
             None if by_uid => Err(no(Code::Nonexistent, "The message to replace does not exist")),

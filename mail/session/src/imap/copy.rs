@@ -40,7 +40,7 @@ impl Imap {
         // A message with an unreported expunge would be silently missing from the copy, so fail the command
         // (RFC 2180 §4.4).
         let latest = self.latest();
-        let is_gone = |uid: &Uid| latest.as_ref().is_none_or(|view| view.rank_of(*uid).is_err());
+        let is_gone = |uid: &Uid| latest.as_ref().is_none_or(|view| view.flags_of_known(*uid).is_none());
         if !uid && uids.iter().any(is_gone) {
             return Err(no(Code::ExpungeIssued, "Some of the messages no longer exist"));
         }

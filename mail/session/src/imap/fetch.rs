@@ -117,7 +117,7 @@ impl Fetch {
             for known in held.iter_from(range.start).take((range.end - range.start) as usize) {
                 let rank = range.start;
                 range.start += 1;
-                let current = if is_latest { None } else { latest.by_uid(known.uid) };
+                let current = if is_latest { None } else { latest.by_known_uid(known.uid) };
                 let is_gone = !is_latest && current.is_none();
                 let held_modseq = known.modseq;
                 let view = current.unwrap_or(known);
@@ -153,7 +153,8 @@ impl Fetch {
 
     fn unseen(&self, latest: &MailboxView) -> Vec<Uid> {
         let unseen = |message: &&Message| {
-            !message.view.flags.contains(SystemFlag::Seen) && latest.rank_of(message.view.uid).is_ok()
+            !message.view.flags.contains(SystemFlag::Seen)
+                && latest.flags_of_known(message.view.uid).is_some()
         };
         self.batch.iter().filter(unseen).map(|message| message.view.uid).collect()
     }
@@ -319,7 +320,7 @@ impl Imap {
         for known in held.flags_from(range.start).take((range.end - range.start) as usize) {
             let rank = range.start;
             range.start += 1;
-            let current = latest.as_ref().map(|latest| latest.flags_of(known.uid));
+            let current = latest.as_ref().map(|latest| latest.flags_of_known(known.uid));
             let marks = current.as_ref().and_then(Option::as_ref).unwrap_or(&known);
 
             if changed_since.is_some_and(|since| current == Some(None) || marks.modseq <= since) {
@@ -534,7 +535,7 @@ impl Imap {
         let Some(latest) = self.latest() else { return };
         self.announce_keywords(fetch);
         for message in &mut fetch.batch {
-            let Some(current) = latest.by_uid(message.view.uid) else { continue };
+            let Some(current) = latest.by_known_uid(message.view.uid) else { continue };
             message.seen_now =
                 current.flags.contains(SystemFlag::Seen) && !message.view.flags.contains(SystemFlag::Seen);
             message.view = current.clone();

@@ -133,7 +133,7 @@ impl Imap {
         let mut new_keyword = false;
         let mut stored = Vec::new();
         for uid in &store.uids {
-            let Some(after) = latest.by_uid(*uid) else {
+            let Some(after) = latest.by_known_uid(*uid) else {
                 missing = true;
                 continue;
             };

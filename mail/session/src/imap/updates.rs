@@ -198,7 +198,7 @@ impl Imap {
         let numbers = Arc::clone(numbers);
         let view = Arc::clone(view);
         self.out.lines(changed, move |out, uid| {
-            if let (Ok(rank), Some(message)) = (numbers.rank_of(uid), view.flags_of(uid)) {
+            if let (Ok(rank), Some(message)) = (numbers.rank_of(uid), view.flags_of_known(uid)) {
                 let line = begin_fetch(out, rank, uid, uid_only);
                 form.write(out, line, &message, recent.contains(uid));
             }

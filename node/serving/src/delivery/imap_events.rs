@@ -115,7 +115,7 @@ impl Filter {
         // A moved message keeps its entry, so the reply does not name it.
         if let Request::Change(Change::Move { from, uids, .. }) = request {
             let source = before.by_id(from.mailbox)?.1.view.as_ref()?;
-            entries.extend(uids.iter().filter_map(|uid| Some(source.by_uid(*uid)?.entry)));
+            entries.extend(uids.iter().filter_map(|uid| Some(source.by_known_uid(*uid)?.entry)));
         }
 
         let mailbox = mailbox.clone();

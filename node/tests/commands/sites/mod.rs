@@ -14,6 +14,7 @@ mod modes;
 mod policy;
 mod quiescence;
 mod renamed_users;
+mod renumbered;
 mod roaming;
 pub(crate) mod rollback;
 mod runbook;

@@ -115,7 +115,8 @@ impl Owner {
         Ok(copied(to, &assigned, placed, entries))
     }
 
-    /// The messages with these UIDs, in request order. Unknown and repeated UIDs are skipped.
+    /// The messages with these UIDs, in request order. Unknown and repeated ones are skipped. A renumbered message is
+    /// returned under the UID that was asked for, because the reply is for a client that knows no other (R-U11).
     pub(crate) fn messages(&self, numbered: MailboxRef, uids: &[Uid]) -> Result<Vec<MessageView>, Refused> {
         let MailboxRef { mailbox, uid_validity } = numbered;
         let current = self.uid_validity(mailbox)?;
@@ -123,8 +124,9 @@ impl Owner {
             return Err(Refused::MailboxGone);
         }
         let mut seen = HashSet::with_capacity(uids.len());
-        let wanted = uids.iter().filter(|uid| seen.insert(**uid));
-        Ok(wanted.filter_map(|uid| self.image.view_builder.message(mailbox, *uid)).collect())
+        let named =
+            |&uid: &Uid| Some(MessageView { uid, ..self.image.view_builder.known_message(mailbox, uid)? });
+        Ok(uids.iter().filter_map(named).filter(|message| seen.insert(message.entry)).collect())
     }
 
     /// The base names of `sources` that the destination already uses.

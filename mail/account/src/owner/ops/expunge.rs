@@ -25,7 +25,9 @@ impl Owner {
             Expunge::Deleted => {
                 let view = self.image.view_builder.view(&self.image.state, numbered.mailbox);
                 let view = view.ok_or(Refused::MailboxGone)?;
-                of(view.deleted().filter_map(|uid| view.by_uid(uid)).collect())
+                let hidden = self.image.view_builder.awaiting_new_uid(numbered.mailbox);
+                let hidden = hidden.filter(|message| is_deleted(message)).cloned();
+                of(view.deleted().filter_map(|uid| view.by_uid(uid)).chain(hidden).collect())
             }
             Expunge::DeletedAmong(uids) => {
                 of(self.messages(numbered, &uids)?.into_iter().filter(is_deleted).collect())

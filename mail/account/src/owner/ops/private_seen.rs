@@ -59,9 +59,14 @@ impl Owner {
         let uid_validity = self.uid_validity(mailbox)?;
         let marks = self.seen_marks(mailbox, reader);
         for message in messages {
-            marks.show(uid_validity, message.uid, &mut message.flags);
+            marks.show(uid_validity, self.present_uid(mailbox, message.uid), &mut message.flags);
         }
         Ok(())
+    }
+
+    /// The UID under which the flags of a message are kept. The client may know an earlier one.
+    fn present_uid(&self, mailbox: MailboxId, known: Uid) -> Uid {
+        self.image.view_builder.known_message(mailbox, known).map_or(known, |message| message.uid)
     }
 
     /// Inverts the reader's flag of each message.
@@ -78,6 +83,7 @@ impl Owner {
         let mut known = BTreeMap::new();
         let mut raises = Raises::new();
         for uid in uids {
+            let uid = self.present_uid(mailbox, uid);
             let block = UidBlock::of(uid_validity, uid);
             let counter = known.entry(block).or_insert_with(|| marks.counters(block)).get(uid);
             raises.entry(block).or_default().push((uid, counter.saturating_add(1)));

@@ -140,6 +140,12 @@ impl AccountImage {
                     can_be_late,
                     &mut self.writeback,
                 );
+                // A move within a mailbox changes the UID too, but expunges the old one.
+                if let Op::Move { entry, .. } = &record.op
+                    && !foreign
+                {
+                    self.view_builder.forget_former_uids(*entry);
+                }
                 self.view_builder.pending.force_modseq = false;
                 self.view_builder.pending.overtakes = false;
                 self.view_builder.pending.arriving.clear();

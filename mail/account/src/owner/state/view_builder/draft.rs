@@ -70,8 +70,17 @@ impl Draft {
         let recent = Arc::clone(&self.view.recent);
         let messages = MessageList::default();
         let vanished = self.view.vanished.clone();
-        let mut view =
-            MailboxView { keywords, recent, messages, vanished, reader: None, origins: None, ..*self.view };
+        let renumbered = self.view.renumbered.clone();
+        let mut view = MailboxView {
+            keywords,
+            recent,
+            messages,
+            vanished,
+            renumbered,
+            reader: None,
+            origins: None,
+            ..*self.view
+        };
 
         let mut unused = Vec::new();
         for (uid, edit) in &self.edits {

@@ -13,6 +13,7 @@ mod logging;
 mod names;
 mod paged;
 mod publish;
+mod renumbered;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub(crate) use names::NamedMailbox;
 pub(crate) use paged::SpilledViews;
 use paged::VisibleIndex;
 use publish::AuxiliaryData;
+use renumbered::RenumberedEntries;
 
 /// In accounts with fewer mailboxes, tests compare each incremental update with a full computation.
 #[cfg(test)]
@@ -47,6 +49,7 @@ pub(crate) struct ViewBuilder {
     shown: VisibleIndex,
     /// Entries that are hidden because another message has their UID.
     displaced: BTreeSet<EntryId>,
+    renumbered: RenumberedEntries,
     /// Entries that got a new modseq since the last checkpoint.
     touched: DirtyEntries,
     names: MailboxIndex,
@@ -103,6 +106,7 @@ impl ViewBuilder {
             drafts: BTreeMap::new(),
             shown: VisibleIndex::default(),
             displaced: BTreeSet::new(),
+            renumbered: RenumberedEntries::new(),
             touched: DirtyEntries::default(),
             names: MailboxIndex::new(MailboxId::derive(account, None, "INBOX", 0)),
             checked_listing: None,
@@ -386,8 +390,23 @@ impl ViewBuilder {
         can_be_late: bool,
         writeback: &mut WritebackQueue,
     ) -> Option<MailboxId> {
-        self.displaced.remove(&entry);
         let before = self.shown.get(entry);
+        let shown_in = self.update_entry(state, entry, before, modseq, can_be_late, writeback);
+        self.follow_renumbering(state, entry, before, modseq);
+        shown_in
+    }
+
+    /// `before` is the place at which the entry is visible so far.
+    fn update_entry(
+        &mut self,
+        state: &AccountState,
+        entry: EntryId,
+        before: Option<(MailboxId, Uid)>,
+        modseq: ModSeq,
+        can_be_late: bool,
+        writeback: &mut WritebackQueue,
+    ) -> Option<MailboxId> {
+        self.displaced.remove(&entry);
         let old = before.and_then(|(mailbox, uid)| self.message(mailbox, uid));
         let after = self.pending.classify(state, entry, before.is_some());
         let after = self.unless_waiting(state, entry, [before, after], can_be_late);

@@ -17,6 +17,7 @@ mod in_flight;
 mod kept_mail;
 mod pending_bodies;
 mod removal_guard;
+mod renumbered;
 pub(super) mod three;
 mod uncommitted;
 

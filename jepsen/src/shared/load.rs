@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use testkit::client::imap::Imap;
+use testkit::client::imap_value::Untagged;
 use testkit::client::lmtp::Lmtp;
 use testkit::client::{Failure, Result};
 
@@ -165,9 +166,11 @@ impl Worker<'_> {
     fn change_one(&mut self, imap: &mut Imap, uid: u32, name: AccountToken) -> Result<()> {
         if should_expunge(&name.1) {
             self.ledger().expunging.insert(name.clone());
-            imap.command(&format!("UID STORE {uid} +FLAGS (\\Deleted)"))?;
-            imap.command(&format!("UID EXPUNGE {uid}"))?;
-            self.ledger().expunged.insert(name);
+            let mut responses = imap.command(&format!("UID STORE {uid} +FLAGS (\\Deleted)"))?.untagged;
+            responses.extend(imap.command(&format!("UID EXPUNGE {uid}"))?.untagged);
+            if reports_expunge(&responses, uid) {
+                self.ledger().expunged.insert(name);
+            }
             return Ok(());
         }
         let flag = self.rng.pick(&FLAGS).copied().unwrap_or("\\Flagged");
@@ -181,6 +184,25 @@ impl Worker<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether an EXPUNGE response is about the message with this UID, whose sequence number an earlier FETCH response
+/// gives. A tagged OK proves nothing: a Dovecot that is being stopped can send one and keep the message.
+fn reports_expunge(responses: &[Untagged], uid: u32) -> bool {
+    let mut number = None;
+    for response in responses {
+        if let Untagged::Fetch(fetched) = response
+            && fetched.uid() == Some(uid)
+        {
+            number = Some(fetched.number);
+        } else if let (Untagged::Expunge(gone), Some(own)) = (response, number) {
+            if *gone == own {
+                return true;
+            }
+            number = Some(own - u32::from(*gone < own));
+        }
+    }
+    false
 }
 
 /// Whether this token selects the message for expunging instead of flagging.
@@ -210,4 +232,25 @@ fn inbox(server: Ipv4Addr, account: usize) -> Result<Vec<Message>> {
     }
     imap.logout()?;
     Ok(messages)
+}
+
+#[cfg(test)]
+mod tests {
+    use testkit::client::imap_value::untagged;
+
+    use super::reports_expunge;
+
+    #[test]
+    fn an_expunge_counts_only_with_the_response_for_its_message() {
+        for (lines, expected) in [
+            ("3 FETCH (UID 7)|3 EXPUNGE", true),
+            ("3 FETCH (UID 7)|4 EXPUNGE|1 EXPUNGE|2 EXPUNGE", true),
+            ("3 FETCH (UID 7)|NO interrupted", false),
+            ("3 FETCH (UID 7)|2 EXPUNGE|3 EXPUNGE", false),
+            ("3 FETCH (UID 8)|3 EXPUNGE", false),
+        ] {
+            let responses: Vec<_> = lines.split('|').map(|line| untagged(line.as_bytes()).unwrap()).collect();
+            assert_eq!(reports_expunge(&responses, 7), expected, "{lines}");
+        }
+    }
 }

@@ -80,10 +80,21 @@ impl Switched {
 
 /// Must run inside the private namespaces.
 pub fn run(options: &SwitchArgs) -> anyhow::Result<String> {
-    let dir = tempfile::Builder::new().prefix("jepsen-switch-").tempdir()?;
+    let mut dir = tempfile::Builder::new().prefix("jepsen-switch-").tempdir()?;
     let (lab, _network) = Lab::make(3, options.vers, dir.path(), vec![dir.path().to_owned()])?;
     let switch = Switch { options, lab: &lab, dir: dir.path() };
-    switch.run().with_context(|| switch.logs())
+    let outcome = switch.run().with_context(|| {
+        let kept = match switch.save_store("store-at-failure.tar") {
+            Ok(()) => format!("the store and the logs are kept in {}", lab.shared("").display()),
+            Err(error) => {
+                format!("the logs are kept in {}, but not the store: {error}", lab.shared("").display())
+            }
+        };
+        switch.logs() + &kept
+    });
+
+    dir.disable_cleanup(outcome.is_err());
+    outcome
 }
 
 impl Switch<'_> {
@@ -189,6 +200,7 @@ impl Switch<'_> {
 
         let expunged_by_dovecot = ledger.lock().expunged.clone();
         let left_files = self.lab.server().shell("grep -raH X-Token /srv/export/mail || true", TIMEOUT)?;
+        self.save_store("store-of-dovecot.tar")?;
 
         let mut nodes = Vec::new();
         for number in NODES {
@@ -202,6 +214,12 @@ impl Switch<'_> {
         }
         wait_for_work(ledger).context("with Roost")?;
         Ok(Switched { _nodes: nodes, expunged_by_dovecot, left_files })
+    }
+
+    /// Copies the mail and the indexes from the file server to the host.
+    fn save_store(&self, name: &str) -> anyhow::Result<()> {
+        let line = format!("tar -C /srv/export -cf /run/share/{name} mail index");
+        self.lab.server().shell(&line, TIMEOUT).map(drop)
     }
 
     fn roost(&self, number: HostNumber, arguments: &str) -> anyhow::Result<String> {

@@ -43,3 +43,16 @@ fn the_check_names_a_line_whose_quota_rule_is_invalid() {
     let text = checked.stdout + &checked.stderr;
     assert!(text.contains("1.5G"), "{text}");
 }
+
+#[test]
+fn no_form_of_expunge_takes_an_implausible_time() {
+    let node = Node::start();
+    node.save(ADA, "INBOX", "Subject: stays\n\nhello\n");
+
+    for [key, time] in [["since", "20261201"], ["before", "202612011200"], ["savedbefore", "9999-12-31"]] {
+        node.roost(&["expunge", ADA, "mailbox", "INBOX", key, time]).fails(64);
+        node.roost(&["doveadm", "expunge", "-u", ADA, "mailbox", "INBOX", key, time]).fails(64);
+        node.roost(&["doveadm", "expunge", "-A", "mailbox", "INBOX", key, time]).fails(64);
+    }
+    assert_eq!(node.roost(&["doveadm", "search", "-u", ADA, "smaller", "1M"]).ok().lines().count(), 1);
+}

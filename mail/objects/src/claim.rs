@@ -6,24 +6,44 @@
 //!
 //! Invariants:
 //! - The file is durable before the claim names it, and is removed only after the claim has been replaced.
-//! - Only an operator takes a claim from another copy.
+//! - Only an operator takes a claim from another copy, or a free claim to objects that exist. Those may belong to a live site
+//!   whose release makes no claim.
+//! - A site looks for the claim before its first upload, so its own objects never keep it from a free one.
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use futures::TryStreamExt as _;
 use nfs_compat::{Error, ErrorKind, Result, publish};
 use object_store::ObjectStoreExt as _;
 
-use crate::{Key, SiteBucket, TIMEOUT};
+use crate::{HEALTH, Key, SiteBucket, TIMEOUT};
 
-/// Says why nothing is deleted, and what to do.
-pub const FOREIGN_CLAIM: &str = "another copy of this site has claimed its objects, so none is deleted here. If that copy \
+const FOREIGN_CLAIM: &str = "another copy of this site has claimed its objects, so none is deleted here. If that copy \
     is gone, as after a restore or a reset, run `roost objects claim --yes`";
+const MISSING_CLAIM: &str = "the site's objects have no claim, and may belong to another copy of this site, so none is \
+    deleted here. If this is the live site, run `roost objects claim --yes`";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
     Own,
-    Foreign { renewed_unix_s: i64 },
+    Foreign {
+        renewed_unix_s: i64,
+    },
+    /// There are objects, and nobody has claimed them.
+    Missing,
+}
+
+impl Claim {
+    /// Says why nothing is deleted, and what to do. `None` if this site may delete.
+    pub fn refusal(self) -> Option<&'static str> {
+        match self {
+            Self::Own => None,
+            Self::Foreign { .. } => Some(FOREIGN_CLAIM),
+            Self::Missing => Some(MISSING_CLAIM),
+        }
+    }
 }
 
 /// The claim as the bucket has it.
@@ -49,10 +69,10 @@ enum Holder {
 }
 
 impl SiteBucket {
-    /// Says who has the claim, and takes it if nobody has.
+    /// Says who has the claim. Takes it if nobody has, and the site has no object.
     pub fn claim(&self) -> Result<Claim> {
-        match self.holder()? {
-            Holder::Nobody => self.replace_claim(None),
+        match self.holder_after_taking()? {
+            Holder::Nobody => Ok(Claim::Missing),
             Holder::ThisSite(_) => Ok(Claim::Own),
             Holder::Other(StoredClaim { renewed_unix_s, .. }) => Ok(Claim::Foreign { renewed_unix_s }),
         }
@@ -60,8 +80,8 @@ impl SiteBucket {
 
     /// Like [`Self::claim`], and makes the claim foreign to all snapshots of the volume so far.
     pub fn renew_claim(&self) -> Result<Claim> {
-        match self.holder()? {
-            Holder::Nobody => self.replace_claim(None),
+        match self.holder_after_taking()? {
+            Holder::Nobody => Ok(Claim::Missing),
             Holder::ThisSite(own) => self.replace_claim(Some(&own)),
             Holder::Other(StoredClaim { renewed_unix_s, .. }) => Ok(Claim::Foreign { renewed_unix_s }),
         }
@@ -73,14 +93,46 @@ impl SiteBucket {
     }
 
     pub(crate) fn check_may_delete(&self) -> Result<()> {
-        if self.claim()? == Claim::Own {
-            return Ok(());
-        }
+        let Some(why) = self.claim()?.refusal() else { return Ok(()) };
         let path = self.connection.path(&self.prefix.as_str().into());
-        Err(Error {
-            kind: ErrorKind::NotPermitted,
-            ..Error::new("delete in", &path, io::Error::other(FOREIGN_CLAIM))
-        })
+        Err(Error { kind: ErrorKind::NotPermitted, ..Error::new("delete in", &path, io::Error::other(why)) })
+    }
+
+    /// Takes a free claim while that is still possible. Sends no request once any has been answered.
+    pub(crate) fn prepare_upload(&self) -> Result<()> {
+        if !self.is_claim_known.load(Ordering::Relaxed) {
+            self.claim()?;
+        }
+        Ok(())
+    }
+
+    fn holder_after_taking(&self) -> Result<Holder> {
+        let mut holder = self.holder()?;
+        if matches!(holder, Holder::Nobody) {
+            if !self.has_objects()? {
+                self.replace_claim(None)?;
+            }
+            // The objects may be those of another node, which has taken the claim meanwhile.
+            holder = self.holder()?;
+        }
+        self.is_claim_known.store(true, Ordering::Relaxed);
+        Ok(holder)
+    }
+
+    /// Whether the site's prefix has anything but test writes.
+    fn has_objects(&self) -> Result<bool> {
+        let prefix = Key::from(self.prefix.as_str());
+        let health = Key::from(format!("{}/{HEALTH}", self.prefix));
+        let mut objects = self.connection.store.list(Some(&prefix));
+        let request = async move {
+            while let Some(object) = objects.try_next().await? {
+                if !object.location.prefix_matches(&health) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        self.connection.start("list", &prefix, TIMEOUT, request)?()
     }
 
     fn claim_key(&self) -> Key {

@@ -24,7 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
 use cache::{BLOCK_BYTES, BlockCache};
-pub use claim::{Claim, FOREIGN_CLAIM};
+pub use claim::Claim;
 use client::S3Client;
 pub use tree::ObjectTree;
 
@@ -34,6 +34,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PROBES_MAX: usize = 4;
 /// The most keys in one listing or deletion.
 const PAGE_KEYS: usize = 1000;
+/// The directory of the test writes, below the site's prefix.
+const HEALTH: &str = "health";
 
 /// Where a bucket is, and how to connect to it.
 pub struct Access {
@@ -62,6 +64,8 @@ pub struct SiteBucket {
     cache: BlockCache,
     fs: Arc<dyn Fs>,
     claim_directory: PathBuf,
+    /// Whether this process has had its chance to take a free claim.
+    is_claim_known: AtomicBool,
 }
 
 /// Runs the requests to one bucket.
@@ -84,7 +88,14 @@ impl SiteBucket {
         let connection = Connection::new(&options.access)?;
         let prefix = format!("{}/{}", connection.prefix, options.site);
         let cache = BlockCache::new(Arc::clone(&fs), options.cache_directory, options.cache_bytes);
-        Ok(Arc::new(Self { connection, prefix, cache, fs, claim_directory: options.claim_directory }))
+        Ok(Arc::new(Self {
+            connection,
+            prefix,
+            cache,
+            fs,
+            claim_directory: options.claim_directory,
+            is_claim_known: AtomicBool::new(false),
+        }))
     }
 
     /// Whether the last request failed.
@@ -94,7 +105,7 @@ impl SiteBucket {
 
     /// Writes and deletes a small object. Blocking.
     pub fn test_write(&self, node: u8) -> Result<()> {
-        let key: Key = format!("{}/health/node-{node}", self.prefix).into();
+        let key: Key = format!("{}/{HEALTH}/node-{node}", self.prefix).into();
         self.connection.upload(&key, Bytes::from_static(b"A test write.\n"))?()?;
 
         if let Err(error) = self.connection.delete(&key, std::slice::from_ref(&key)) {
@@ -230,6 +241,8 @@ impl AccountBucket {
 
 impl Bucket for AccountBucket {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<Upload> {
+        self.site.prepare_upload()?;
+
         let key = self.key(name);
         let bytes = Bytes::from(bytes);
         let site = Arc::clone(&self.site);

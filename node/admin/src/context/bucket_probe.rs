@@ -22,6 +22,8 @@ pub(super) enum BucketState {
     Foreign {
         renewed_unix_s: i64,
     },
+    /// It accepts writes, but has objects that nobody has claimed.
+    Unclaimed,
     Failed(String),
 }
 
@@ -72,6 +74,7 @@ fn test_write(site: &SiteBucket, node: u8) -> BucketState {
     }
     match site.claim() {
         Ok(Claim::Foreign { renewed_unix_s }) => BucketState::Foreign { renewed_unix_s },
+        Ok(Claim::Missing) => BucketState::Unclaimed,
         // The renewal of the claim logs its failures.
         Ok(Claim::Own) | Err(_) => BucketState::WrittenAt(time::now()),
     }

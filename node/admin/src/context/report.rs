@@ -347,6 +347,13 @@ impl NodeContext {
                  bucket of its own.",
             ));
         }
+        if bucket == BucketState::Unclaimed {
+            findings.push(HealthFinding::new(
+                HealthLevel::Degraded,
+                "the site's objects have no claim, and may belong to another copy of this site, so none is deleted here".to_owned(),
+                "If this is the live site, run `roost objects claim --yes`. A test copy needs a bucket of its own.",
+            ));
+        }
         let can_store = failure.is_none() && is_volume_probed && bucket != BucketState::Unknown;
 
         if time::trusted::clock_lead().is_some() {

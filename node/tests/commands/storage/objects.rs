@@ -1,5 +1,6 @@
 //! Object storage in a real S3 server.
 
+use std::path::Path;
 use std::time::Duration;
 
 use testkit::databases::DatabaseProcess;
@@ -11,11 +12,14 @@ use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 
 /// Longer than a purge waits, and within the clock skew that S3 tolerates.
 const PAST_GRACE: Duration = Duration::from_secs(600);
+/// Where the server keeps the site's claim.
+const CLAIM: &str = "data/mail/test/a/claim";
 
 fn start(keys: &str) -> Option<(Node, DatabaseProcess, RequestCounter)> {
     let server = DatabaseProcess::minio(false)?;
     let counter = RequestCounter::start(server.port, Duration::ZERO);
     let node = Node::prepare().with_mail(&(bucket_keys(counter.address) + keys)).started();
+    eventually("the claim is taken", || Path::new(&server.path(CLAIM)).exists().then_some(()));
     Some((node, server, counter))
 }
 
@@ -249,4 +253,49 @@ fn a_test_copy_of_a_site_deletes_no_object() {
     assert_eq!(live.inbox_subjects(ADA), ["earlier", "later"]);
     live.roost(&["account", "delete", ADA, "--yes"]).ok();
     assert_eq!(object_count(&live, &server), 0);
+}
+
+#[test]
+fn objects_without_a_claim_are_deleted_only_after_an_operator_has_taken_it() {
+    let Some((mut live, server, proxy)) = start("format = \"objects\"\nobjects.cache = \"0\"") else {
+        return;
+    };
+    live.deliver_to(ADA, "earlier");
+    back_up(&mut live);
+    live.deliver_to(ADA, "later");
+    live.stop();
+    // Release 0.3.0 makes no claim.
+    shell(&live, &format!("rm -r {} mail/.roost/bucket backup/mail/.roost/bucket", server.path(CLAIM)));
+
+    let copy = Node::prepare().with_mail(&(bucket_keys(proxy.address) + "format = \"objects\""));
+    shell(&copy, &format!("cp -a {}/* .", live.path("backup").display()));
+    let mut copy = copy.started();
+    let Some(clock) = crate::fixtures::clock::FakeWallClock::attach(&mut copy) else { return };
+    clock.set_ahead(PAST_GRACE);
+    let purge = copy.roost(&["purge", ADA]);
+    assert!(purge.code != 0 && purge.stderr.contains("roost objects claim --yes"), "{purge:?}");
+    eventually("the verdict says so", || copy.roost(&["check"]).stdout.contains("no claim").then_some(()));
+    copy.roost(&["account", "delete", ADA, "--yes"]).ok();
+    copy.stop();
+
+    live.start_again();
+    assert_eq!(live.inbox_subjects(ADA), ["earlier", "later"]);
+    live.roost(&["verify", ADA]).ok();
+    live.roost(&["objects", "claim", "--yes"]).ok();
+    live.roost(&["convert", ADA, "--to=mdbox"]).ok();
+    eventually("the objects are gone", || (object_count(&live, &server) == 0).then_some(()));
+}
+
+#[test]
+fn a_new_site_gets_the_claim_although_its_bucket_was_down_at_its_start() {
+    let Some(mut server) = DatabaseProcess::minio(false) else { return };
+    server.stop();
+    let keys = bucket_keys(([127, 0, 0, 1], server.port).into()) + "format = \"objects\"";
+    let node = Node::prepare().with_mail(&keys).started();
+    eventually("the attempt fails", || node.log().contains("cannot renew the claim").then_some(()));
+
+    server.start();
+    eventually("mail is accepted", || node.deliver_to(ADA, "first").starts_with("250").then_some(()));
+    node.roost(&["convert", ADA, "--to=mdbox"]).ok();
+    assert_eq!(object_count(&node, &server), 0);
 }

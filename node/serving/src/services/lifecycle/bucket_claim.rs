@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use objects::{Claim, FOREIGN_CLAIM};
-
 use super::on_volume;
 use crate::services::Services;
 
@@ -16,8 +14,11 @@ pub(super) async fn run(services: &Services) {
     loop {
         let bucket = Arc::clone(bucket);
         match on_volume(&services.threads, move || bucket.renew_claim()).await {
-            Ok(Claim::Own) => {}
-            Ok(Claim::Foreign { .. }) => tracing::warn!("{FOREIGN_CLAIM}"),
+            Ok(claim) => {
+                if let Some(why) = claim.refusal() {
+                    tracing::warn!("{why}");
+                }
+            }
             Err(error) => tracing::warn!(%error, "cannot renew the claim to the site's objects; will retry"),
         }
         tokio::time::sleep(RENEWAL_INTERVAL).await;

@@ -325,7 +325,7 @@ impl SimOpener {
                 Ok(())
             }
             Err(OpenError::Behind(shortfall)) => Err(SimOpenError::Behind(shortfall)),
-            Err(error @ (OpenError::Durability(_) | OpenError::Newer(_))) => {
+            Err(error @ (OpenError::Durability(_) | OpenError::Newer(_) | OpenError::OldState(_))) => {
                 Err(SimOpenError::Wrong(error.to_string()))
             }
             Err(error @ (OpenError::Witness(_) | OpenError::Fs(_) | OpenError::NotStored(_))) => {

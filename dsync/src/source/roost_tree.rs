@@ -34,6 +34,7 @@ pub(crate) fn read(environment: &SyncEnvironment, path: &Path) -> Result<Option<
         | OpenError::Behind(_)
         | OpenError::Witness(_)
         | OpenError::Newer(_)
+        | OpenError::OldState(_)
         | OpenError::NotStored(_)) => SyncError::Refused(error.to_string()),
     })
 }

@@ -10,6 +10,7 @@
 
 pub mod fuzz;
 mod identify;
+mod later_commit;
 pub mod name;
 pub mod reader;
 pub mod record;
@@ -19,6 +20,7 @@ pub mod show;
 pub mod trim;
 
 pub use identify::account_of;
+pub use later_commit::find_later_commit;
 pub use name::{CheckpointName, SegmentName};
 pub use reader::{
     JournalCorruption, Orphan, ReadError, Replay, Tail, Torn, lacks_last_segment, read_beyond, read_exact,

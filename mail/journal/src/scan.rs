@@ -73,6 +73,12 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
+    /// The offset at which the last complete batch begins, if there is a batch before it.
+    pub(crate) fn last_batch_offset(&self) -> Option<u32> {
+        let (entries, length, _) = self.before_last;
+        (entries > 0).then_some(length)
+    }
+
     /// Drops an incomplete batch at the end of the journal. It was torn, and so was never acknowledged.
     pub(crate) fn without_unfinished(mut self) -> Self {
         let (entries, length, lsn) = self.whole;

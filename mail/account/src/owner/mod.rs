@@ -441,6 +441,11 @@ impl Owner {
         if batch.records.is_empty() {
             return Ok(());
         }
+        // Readers of the journal take a batch as proof that the one before it was committed.
+        if let Some(why) = self.broken {
+            return Err(CommitFailure::NotStored { full: false, what: why.to_owned() });
+        }
+
         let staged: BTreeSet<_> = batch.staged.iter().map(|(mailbox, _)| *mailbox).collect();
         if !staged.is_empty() {
             let staged: Vec<_> = staged.into_iter().collect();

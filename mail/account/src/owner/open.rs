@@ -6,6 +6,7 @@
 //!   and never before a point known to have been reached.
 //! - A journal that is shorter than its witness is refused ([`OpenError::Durability`]), unless a checkpoint
 //!   holds every witnessed record.
+//! - So is a journal that proves a commit after its witness ([`OpenError::OldState`]).
 //! - Opening is idempotent.
 
 use std::collections::BTreeSet;
@@ -32,6 +33,7 @@ use crate::owner::persist::commit::{CommitLog, JournalAtOpen};
 use crate::owner::persist::writeback::CHECKPOINT_AT_ONCE;
 use crate::owner::recovery::heal_log;
 use crate::owner::recovery::journal_loss::JournalLoss;
+use crate::owner::recovery::old_state;
 use crate::owner::recovery::uncommitted::UncommittedTail;
 use crate::owner::setup::Setup;
 use crate::owner::state::AccountImage;
@@ -57,6 +59,12 @@ pub enum OpenError {
         "a newer version of roost wrote the account: run that version, or a later one, on this node ({0})"
     )]
     Newer(String),
+    /// The operator must rebuild the coordination state.
+    #[error(
+        "the coordination state is an older copy: it lacks changes that {0} shows. To keep all mail, stop all nodes, \
+         move the directory `raft` out of each state_dir, run `roost cluster rebuild` on one node, and start them"
+    )]
+    OldState(PathBuf),
     /// The disk failed, or is full.
     #[error(transparent)]
     Fs(#[from] nfs_compat::Error),
@@ -79,6 +87,7 @@ impl Owner {
     pub fn open(setup: Setup, now: Now) -> Result<Self, OpenError> {
         let stalls = setup.fencing.watched.stalls();
         let witness = setup.fencing.witness.read(setup.account)?;
+        old_state::check_witness(&setup, witness.as_ref())?;
         let start = LoadedAccount::read_committed(&setup, witness.as_ref())?;
         Self::from_loaded(setup, start, witness.as_ref(), stalls, now)
     }
@@ -103,6 +112,7 @@ impl Owner {
         stalls: u64,
         now: Now,
     ) -> Result<Self, OpenError> {
+        old_state::check_epoch(&setup, start.found.newest)?;
         if let Some(converted) = recorded_format(&start.image.state, &*setup.fs, &setup.home)? {
             setup.format = converted.open(&setup.fs, &setup.home, setup.fencing.epoch);
         }

@@ -138,7 +138,7 @@ impl AccountError {
                 | Self::Home(_)
                 | Self::Journal(_)
                 | Self::Fs(_)
-                | Self::Open(OpenError::Fs(_) | OpenError::NotStored(_))
+                | Self::Open(OpenError::Fs(_) | OpenError::NotStored(_) | OpenError::OldState(_))
         )
     }
 

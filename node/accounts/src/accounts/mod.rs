@@ -476,7 +476,13 @@ impl Account {
         let began = time::now();
         let open = |setup: &Setup| {
             let setup = Setup { adoption: AdoptionTiming::OnDemand, ..setup.clone() };
-            self.opening.open(&setup, &self.shared.metrics, |wait| self.schedule_reopen(wait))
+            let opened = self.opening.open(&setup, &self.shared.metrics, |wait| self.schedule_reopen(wait));
+            // A node that was paused here finds the commits of its successor.
+            let is_old = matches!(opened, Err(AccountError::Open(account::OpenError::OldState(_))));
+            if is_old && !self.shared.epochs.holds(self.id, setup.fencing.epoch) {
+                return Err(AccountError::Moved);
+            }
+            opened
         };
         let mut setup = self.setup()?;
         let mut owner = open(&setup)?;

@@ -71,6 +71,7 @@ impl AccountOpener {
                 Err(
                     error @ (OpenError::Witness(_)
                     | OpenError::Newer(_)
+                    | OpenError::OldState(_)
                     | OpenError::Fs(_)
                     | OpenError::NotStored(_)),
                 ) => return Err(error.into()),

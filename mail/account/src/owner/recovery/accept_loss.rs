@@ -23,6 +23,7 @@ use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::open::{LoadedAccount, OpenError};
 use crate::owner::recovery::journal_loss::{JournalLoss, is_unrecorded};
+use crate::owner::recovery::old_state;
 use crate::owner::setup::Setup;
 use crate::snapshot::{MailboxView, Snapshot};
 
@@ -55,6 +56,7 @@ impl LossReport {
             Err(
                 error @ (OpenError::Witness(_)
                 | OpenError::Newer(_)
+                | OpenError::OldState(_)
                 | OpenError::Fs(_)
                 | OpenError::NotStored(_)),
             ) => return Err(error),
@@ -156,6 +158,11 @@ fn open_with_loss(
     lost: LostChanges,
     now: Now,
 ) -> Result<Owner, OpenError> {
+    // Without a witness, the whole journal is read.
+    if witness.is_some() {
+        old_state::check_witness(&setup, witness)?;
+    }
+
     let stalls = setup.fencing.watched.stalls();
     let mut start = LoadedAccount::read_remaining(&setup, witness)?;
     if let Some(loss) = &mut start.loss {

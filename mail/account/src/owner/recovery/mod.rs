@@ -7,6 +7,7 @@ pub(crate) mod journal_loss;
 pub(crate) mod journal_repair;
 pub(crate) mod kept_bodies;
 pub(crate) mod missing_bodies;
+pub(crate) mod old_state;
 pub mod outside_stores;
 pub(crate) mod read_failures;
 mod reinstate;

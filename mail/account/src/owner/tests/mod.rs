@@ -23,6 +23,7 @@ mod many_mailboxes;
 mod mdbox;
 mod missing_bodies;
 mod offline;
+mod old_state;
 mod on_demand;
 mod paging;
 mod power_cut;

@@ -312,9 +312,30 @@ fn opening_an_account_costs_the_same_with_any_number_of_folders() {
             account.owner.close(account.world.now);
         })
     });
-    assert_eq!(calls[0].len(), calls[1].len(), "{:#?}", calls[1]);
-    let changes = [Operation::ReadDir, Operation::Create, Operation::Write, Operation::Sync];
+    // The simulator splits some reads.
+    let [few, many] = calls.each_ref().map(|calls| calls.len() - count(calls, &[Operation::Read]));
+    assert_eq!(few, many, "{:#?}", calls[1]);
+    let changes = [Operation::Create, Operation::Write, Operation::Sync];
     assert_eq!(count(&calls[1], &changes), 0, "{:#?}", calls[1]);
+
+    // A new epoch looks for commits after its witness.
+    let listed: Vec<_> = calls[1].iter().filter(|(operation, _)| *operation == Operation::ReadDir).collect();
+    assert_eq!(listed, [&(Operation::ReadDir, Path::new(HOME).join(".roost/j"))]);
+}
+
+#[test]
+fn opening_an_account_again_under_the_epoch_of_its_last_commit_lists_nothing() {
+    let mut account = settled(1);
+    account.deliver("second");
+    account.advance(2 * 3600);
+    account.scan();
+    account.advance(3);
+    account.scan();
+    account.owner.close(account.world.now);
+
+    account.world.epoch -= 1;
+    let calls = account.trace(|account| account.owner = account.world.open());
+    assert_eq!(count(&calls, &[Operation::ReadDir]), 0, "{calls:#?}");
 }
 
 #[test]
@@ -378,7 +399,7 @@ fn only_an_owner_of_the_same_epoch_continues_an_mdbox_file() {
 
 #[test]
 fn a_delivery_to_a_closed_account_stays_within_its_calls() {
-    for (kind, calls_max) in [(StoreKind::Maildir, 68), (StoreKind::Mdbox, 70)] {
+    for (kind, calls_max) in [(StoreKind::Maildir, 71), (StoreKind::Mdbox, 72)] {
         let mut account = Account::new(kind, 9);
         let mut calls = Vec::new();
         for _ in 0..4 {

@@ -5,6 +5,8 @@
 //! running from copies of one store generate different marks, so one of them finds a mark that is not its
 //! own.
 //!
+//! If all voters go back together, none remembers a newer mark. So each also leaves a [`MarkRecord`] on the mail volume.
+//!
 //! Invariants:
 //! - A store that was not restored or cloned has generated every mark that other nodes know for it,
 //!   regardless of crashes.
@@ -19,6 +21,17 @@ pub struct Mark {
     pub number: u64,
     /// Chosen at random.
     pub nonce: u64,
+}
+
+/// How far a store has come, for safekeeping outside the state directories. The field names are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkRecord {
+    pub node: u8,
+    pub store: u64,
+    /// A mark that is durable in the store.
+    pub generated: Mark,
+    /// The number of a mark of the store that a majority has committed, or 0.
+    pub committed: u64,
 }
 
 /// The most recent marks of a store, oldest first.

@@ -67,14 +67,15 @@ fn beside_a_lone_node(site: &Site) -> anyhow::Result<()> {
 
     configure_alone(site, original, "lone")?;
     let _first_run = serve(original)?;
-    original
-        .shell(&format!("echo 'Subject: survivor' | {}", roost(&format!("save {}", user(0)))?), TIMEOUT)?;
 
+    // After a change, the clone could be refused as an older copy instead.
     original.shell(&format!("cp -a {DISK}/lone-state {MOUNT_POINT}/cloned"), TIMEOUT)?;
     clone.shell(&format!("cp -a {MOUNT_POINT}/cloned {DISK}/lone-state"), TIMEOUT)?;
     configure_alone(site, clone, "lone")?;
     expect_refusal(clone, "serve", IN_USE)?;
 
+    original
+        .shell(&format!("echo 'Subject: survivor' | {}", roost(&format!("save {}", user(0)))?), TIMEOUT)?;
     original.power_off()?;
     lab.boot(original)?;
     configure_alone(site, original, "lone")?;

@@ -38,6 +38,7 @@ use crate::command::{
 use crate::leaders;
 use crate::lease::{Lease, LeaseLength};
 use crate::lease_state::{self, LeaseState};
+use crate::marks::MarkRecord;
 use crate::peer::message::MemberChange;
 use crate::raft::log::LogOptions;
 use crate::server::{ChangeError, GroupStatus, NoAnswer, SitePeers, StartError, Voter, VoterOptions};
@@ -71,6 +72,8 @@ pub struct Options {
     pub site: u8,
     /// Highest incarnation in the volumes' superblocks, or 0 for new volumes.
     pub incarnation_floor: u32,
+    /// What the voters have left on the volume. State that is older does not start (L-RS2).
+    pub mark_records: Vec<MarkRecord>,
     pub lease: LeaseLength,
     pub log: LogOptions,
     /// Whether to cache the applied state in sled. The cache is in `state_dir` on the real disk and bypasses
@@ -103,6 +106,7 @@ impl Options {
             weight: DEFAULT_WEIGHT,
             site,
             incarnation_floor,
+            mark_records: Vec::new(),
             lease,
             log,
             local_copy: true,
@@ -124,6 +128,7 @@ impl Options {
             node_id: self.node_id,
             site: self.site,
             incarnation_floor: self.incarnation_floor,
+            mark_records: self.mark_records,
             lease: self.lease,
             groups: self.groups,
             peers: self.peers,

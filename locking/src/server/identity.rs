@@ -5,8 +5,11 @@
 //! can start at once without deadlock. The site then records the member's new mark. A voter stops if the
 //! recorded mark of its store is one that it did not generate.
 //!
+//! The peers may have gone back too. A starting voter therefore also checks the records from the mail volume: its own
+//! against its store before it votes, and all of them against the replicated state once it has caught up.
+//!
 //! Invariants:
-//! - A mark is durable locally before it is sent to any other node.
+//! - A mark is durable locally before it is sent to any other node, or written to the volume.
 //! - A crash never causes a voter to be refused, because it has generated every mark recorded for it.
 
 use std::path::{Path, PathBuf};
@@ -18,9 +21,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::core::VoterCore;
-use super::{GroupStorage, NoAnswer, StartError, VoterOptions};
+use super::{GroupStorage, NoAnswer, StartError, Voter, VoterOptions};
 use crate::command::{Answer, Command, NodeId, Refusal, Request, RequestId};
-use crate::marks::{Mark, Marks};
+use crate::marks::{Mark, MarkRecord, Marks};
 use crate::peer::message::{Hello, HelloReply, Kind, KnownStore, decode};
 use crate::peer::{GroupEndpoint, Peers};
 use crate::raft::{coding, run_to_completion};
@@ -85,6 +88,50 @@ impl MarkFile {
         super::bootstrap::write_atomic(&*self.fs, &self.path, &bytes).map_err(std::io::Error::other)?;
         marks.clone_from(&more);
         Ok(more)
+    }
+
+    /// Whether `record` shows that `store`, which has these marks, is an older copy.
+    fn is_behind(&self, store: u64, record: &MarkRecord) -> bool {
+        record.store == store && !self.marks.lock().may_have_generated(record.generated)
+    }
+}
+
+/// Checks this store against its record from the volume. Marks are random, so no number of starts lets an older copy pass.
+pub(super) fn verify_own_record(options: &VoterOptions, opened: &GroupStorage) -> Result<(), StartError> {
+    if options.mark_records.iter().any(|record| opened.mark_file.is_behind(opened.store.store(), record)) {
+        return Err(StartError::OldState { node: options.node_id });
+    }
+    Ok(())
+}
+
+impl Voter {
+    /// Checks the replicated state against the records, which were read before the last read barrier. A node that was
+    /// down has a sound store, but can form a majority with an older copy of the arbiter, which sees no volume.
+    pub(super) fn verify_all_records(&self, records: &[MarkRecord]) -> Result<(), StartError> {
+        let is_forgotten = |state: &State, record: &MarkRecord| {
+            let node = NodeId(record.node);
+            state.members.get(&node).is_some_and(|member| member.store == record.store)
+                && state.marks.get(&node).map_or(0, |mark| mark.number) < record.committed
+        };
+        if self.reader().read(|state| records.iter().any(|record| is_forgotten(state, record))) {
+            return Err(StartError::OldMajority);
+        }
+        Ok(())
+    }
+
+    /// Generates a mark that no earlier copy of this store has. Blocking.
+    pub fn new_mark_record(&self) -> std::io::Result<MarkRecord> {
+        let core = &self.core;
+        let marks = core.mark_file.generate()?;
+        let generated = marks.last().unwrap_or_else(|| unreachable!("a mark was just added"));
+        let committed =
+            core.reader.read(|state| state.marks.get(&NodeId(core.node)).map_or(0, |mark| mark.number));
+        Ok(MarkRecord { node: core.node, store: core.store, generated, committed })
+    }
+
+    /// Whether `record` shows that this voter runs on an older copy of its store.
+    pub fn is_behind(&self, record: &MarkRecord) -> bool {
+        self.core.mark_file.is_behind(self.core.store, record)
     }
 }
 

@@ -45,6 +45,7 @@ use self::identity::MarkFile;
 use self::start_error::failed;
 use crate::command::{Answer, Command, Refusal, Request, RequestId, SessionId};
 use crate::lease::LeaseLength;
+use crate::marks::MarkRecord;
 use crate::peer::error::VoterError;
 use crate::peer::message::{JoinVerdict, MemberChange, RaftId, VoterReply, VoterRequest, node_of, raft_id};
 use crate::peer::{GroupEndpoint, NoPeers, PeerHandler, Peers};
@@ -98,6 +99,8 @@ pub struct VoterOptions {
     pub site: u8,
     /// Highest incarnation that the volume's superblock has seen.
     pub incarnation_floor: u32,
+    /// What the voters have left on the volume (L-RS2).
+    pub mark_records: Vec<MarkRecord>,
     pub lease: LeaseLength,
     /// Number of Raft groups that store buckets. If it exceeds 1, they run in addition to group 0.
     pub groups: u16,
@@ -216,6 +219,7 @@ impl Voter {
             let blocking = options.clone();
             let opened = tokio::task::spawn_blocking(move || open(&blocking));
             let opened = opened.await.map_err(|error| StartError::Raft(error.to_string()))??;
+            identity::verify_own_record(&options, &opened)?;
 
             let peers: Arc<dyn Peers> =
                 options.peers.as_ref().map_or(Arc::new(NoPeers), |site| Arc::clone(&site.peers));
@@ -355,7 +359,7 @@ impl Voter {
         if found != options.groups {
             return Err(StartError::OtherGroups { found, wanted: options.groups });
         }
-        Ok(())
+        self.verify_all_records(&options.mark_records)
     }
 
     /// Registers this store with the leader and waits for a quorum. A single node times out, while a node

@@ -4,6 +4,9 @@ use std::path::PathBuf;
 
 use crate::raft::log::OpenError;
 
+const REBUILD_STEPS: &str = "stop all nodes, move the directory `raft` out of each state_dir, run `roost cluster rebuild` \
+    on one node, and start them";
+
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -55,6 +58,19 @@ pub enum StartError {
     /// The store was restored from an older copy, or a second process runs on a clone of it (L-RS2).
     #[error("{0}")]
     PutBack(String),
+    /// The volume has a newer mark of this store (L-RS2).
+    #[error(
+        "the state_dir of node {node} is an older copy: the mail volume was served with newer state. If a majority of the \
+         nodes has its current state, run `roost cluster remove {node}` on one of them, empty this state_dir, start this \
+         node, and run `roost cluster add {node}`. Otherwise {REBUILD_STEPS}"
+    )]
+    OldState { node: u8 },
+    /// The volume has a committed mark that the replicated state lacks (L-RS2).
+    #[error(
+        "the state of this site's majority is an older copy: the mail volume was served with newer state. To keep all \
+         mail, {REBUILD_STEPS}"
+    )]
+    OldMajority,
     /// Another process of this node is alive.
     #[error("{0}")]
     AlreadyRunning(String),

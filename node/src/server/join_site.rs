@@ -46,7 +46,8 @@ impl JoiningNode<'_> {
             tracing::info!(members = site.members.len(), "waiting for a majority of the site");
         }
 
-        let options = locking_options(config, self.fs, floor, peers)?;
+        let mut options = locking_options(config, self.fs, floor, peers)?;
+        options.mark_records = volume::marks::read_all(&**self.fs, &config.mail.root)?;
         let started = self.control.spawn(Locking::start(options)).await?;
         let locking = started.context("the coordination service cannot start")?;
         let claimed = async {

@@ -106,6 +106,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::ballast::Ballast;
 use crate::volume::io_pool::IoPool;
+use crate::volume::marks::MarkWriter;
 use crate::volume::metered_fs::MeteredFs;
 use crate::volume::monitor::{self, VolumeMonitor, VolumeProber};
 use crate::volume::nosync_fs::NoSyncFs;
@@ -167,6 +168,7 @@ pub(crate) async fn serve(
         Node::start_on(Arc::new(disk(&config)?), config, config_file, sockets, Ownership::OfMembers, runner)
             .await?;
     node.claim.clone().keep(&node.running.config)?;
+    Arc::clone(&node.marks).keep()?;
 
     // Install the signal handlers first, because a supervisor may stop the node as soon as it is ready.
     let ended = {
@@ -240,6 +242,7 @@ pub struct Node {
     commands: JoinHandle<()>,
     pool: Arc<Pool>,
     claim: HeldClaim,
+    marks: Arc<MarkWriter>,
 }
 
 impl Node {
@@ -297,6 +300,8 @@ impl Node {
         let joining =
             JoiningNode { config: &config, fs: &own, tls: &node_tls, tree: &handlers.tree, control };
         let (locking, claim) = joining.join(ownership.site(&node_tls, &config, &handlers)).await?;
+        let marks = MarkWriter::new(Arc::clone(&disk), &config, locking.clone());
+        marks.write();
         replicator.load_refill_state()?;
 
         let balances = matches!(ownership, Ownership::OfMembers) && config.is_cluster();
@@ -319,7 +324,7 @@ impl Node {
         started.send_replace(Some(Arc::clone(&running)));
         addresses.extend(http_addresses.into_iter().map(|address| ("admin_http".to_owned(), address)));
         addresses.extend(peer_address.map(|address| ("peer".to_owned(), address)));
-        Ok(Self { running, addresses, stop, close, end, peers, commands, pool, claim })
+        Ok(Self { running, addresses, stop, close, end, peers, commands, pool, claim, marks })
     }
 }
 

@@ -78,8 +78,8 @@ pub fn run(file: Config, purpose: Purpose, report: &mut dyn FnMut(String)) -> Re
     {
         bail!(
             "this node still has its coordination state ({what}): start it. If the other members are gone for good, \
-             run `roost cluster recover`. Only if that state is lost or unusable on all nodes, move {} away and run \
-             this again",
+             run `roost cluster recover`. Only if the site's state is lost, unusable or an older copy, move {} away, \
+             do the same on the other nodes, and run this again",
             state_dir.display()
         );
     }

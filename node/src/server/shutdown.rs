@@ -1,6 +1,7 @@
 //! Stops a node: hands over its accounts, ends its sessions, and leaves the coordination service.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -15,6 +16,8 @@ use crate::integrations::dicts::QueuedDict;
 const COMMANDS_WAIT: Duration = Duration::from_secs(1);
 /// Time limit for confirming a quorum at shutdown. It allows for a leader election.
 const MAJORITY_WAIT: Duration = Duration::from_secs(3);
+/// A volume that hangs must not hold up the stop for the sake of the last mark.
+const MARK_WAIT: Duration = Duration::from_secs(1);
 /// Interval between checks for remaining sessions while draining.
 pub(crate) const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -24,6 +27,10 @@ impl Node {
         self.stop.send_replace(true);
         self.running.locking.decline_leadership();
         let closed = self.close_accounts().await;
+        if closed {
+            let marks = Arc::clone(&self.marks);
+            let _ = tokio::time::timeout(MARK_WAIT, tokio::task::spawn_blocking(move || marks.write())).await;
+        }
 
         self.running.services.events.stop().await;
         let flushes = self.running.services.dicts.values().cloned().map(QueuedDict::flush);

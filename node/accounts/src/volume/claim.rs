@@ -29,7 +29,7 @@ use crate::{time, volume};
 const FILE: &str = "tree";
 const BYTES_MAX: u64 = 16 << 10;
 /// Interval at which a serving node checks the claim and, on a network filesystem, touches it.
-const RENEW_EVERY: Duration = Duration::from_secs(10);
+pub(super) const RENEW_EVERY: Duration = Duration::from_secs(10);
 /// A claim that nobody has touched for this long has no live holder.
 const SILENCE: Duration = Duration::from_secs(25);
 /// See [`is_confirmed`].
@@ -37,7 +37,7 @@ const CONFIRMED_FOR: Duration = Duration::from_secs(30);
 const POLL_EVERY: Duration = Duration::from_millis(500);
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// `EX_CONFIG` of sysexits(3), as for a node that is refused at its start.
-const EXIT_CODE: i32 = 78;
+pub(super) const EXIT_CODE: i32 = 78;
 
 /// Why this node must not serve the tree.
 #[derive(Debug, thiserror::Error)]

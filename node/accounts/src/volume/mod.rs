@@ -9,6 +9,7 @@ pub mod ballast;
 pub mod claim;
 mod closer;
 pub mod io_pool;
+pub mod marks;
 pub mod metered_fs;
 pub mod monitor;
 pub mod nfs_traffic;

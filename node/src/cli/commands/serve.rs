@@ -3,6 +3,7 @@
 use std::io::Read as _;
 
 use clap::Args;
+use locking::StartError;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::getpid;
 
@@ -60,9 +61,11 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, AdminErro
     };
 
     tracing::error!("{error:#}");
+    let is_old = matches!(error.downcast_ref(), Some(StartError::OldState { .. } | StartError::OldMajority));
     Ok(Exit::Error(if error.is::<NotMounted>() {
         ErrorKind::TryAgain
-    } else if error.is::<UnsafeVolume>() || error.is::<TreeRefused>() || error.is::<Misconfigured>() {
+    } else if is_old || error.is::<UnsafeVolume>() || error.is::<TreeRefused>() || error.is::<Misconfigured>()
+    {
         ErrorKind::Config
     } else {
         ErrorKind::Software

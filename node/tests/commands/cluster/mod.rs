@@ -4,6 +4,7 @@ mod commands;
 mod failover;
 mod handover;
 mod node_identity;
+mod old_state;
 mod one_tree;
 mod rebuild;
 mod share_volume;

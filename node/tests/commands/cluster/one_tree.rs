@@ -8,7 +8,7 @@ use crate::fixtures::nodes::{Nodes, user};
 
 /// Starts a node that must refuse to serve, and returns its log.
 #[track_caller]
-fn refusal(config: &Path) -> String {
+pub(super) fn refusal(config: &Path) -> String {
     let output = Command::new("timeout").args(["30", ROOST, "serve", "--config"]).arg(config).output();
     CliOutput::from(output.unwrap()).fails(78)
 }

@@ -1,7 +1,7 @@
 //! Uses strace to count the fsync calls of a delivery that is not batched with others.
 
 use crate::fixtures::node::{ADA, GRACE, Node};
-use crate::fixtures::traced::{Traced, is_possible};
+use crate::fixtures::traced::{Trace, Traced, is_possible};
 
 const DELIVERIES: usize = 4;
 
@@ -16,6 +16,14 @@ pub(super) fn deliver(node: &Node, recipients: &[&str], lines: usize) {
     client.send_line(&format!("Subject: alone\r\n\r\n{body}.\r\nQUIT"));
     let output = client.read_until("221 ");
     assert_eq!(output.matches("250 2.").count(), recipients.len(), "{output}");
+}
+
+/// The syncs on the mail volume, except those of the mark that a node may leave every ten seconds.
+fn syncs_of_mail(trace: &Trace) -> Vec<&String> {
+    let (of_mark, others): (Vec<_>, Vec<_>) =
+        trace.syncs_below("/mail/").into_iter().partition(|line| line.contains("/.roost/marks"));
+    assert!(of_mark.len() <= 2, "{of_mark:#?}");
+    others
 }
 
 #[test]
@@ -34,7 +42,7 @@ fn a_delivery_takes_two_syncs_per_recipient_whatever_its_size() {
             (0..DELIVERIES).for_each(|_| deliver(&node, recipients, lines));
             let trace = traced.finish(false);
             std::fs::remove_dir_all(node.path("trace")).unwrap();
-            let (of_mail, of_log) = (trace.syncs_below("/mail/"), trace.syncs_below("/raft/log/"));
+            let (of_mail, of_log) = (syncs_of_mail(&trace), trace.syncs_below("/raft/log/"));
             assert_eq!(of_mail.len(), 2 * DELIVERIES * recipients.len(), "{format}, {lines}: {of_mail:#?}");
             // A voter writes a marker to the Raft log once a minute.
             assert!(of_log.len() <= 1, "{of_log:#?}");
@@ -61,7 +69,7 @@ fn opening_a_maildir_adds_no_sync_to_a_delivery() {
     let traced = Traced::attach(&node, None);
     deliver_each(&node, &users[20..]);
     let trace = traced.finish(false);
-    let (of_mail, of_log) = (trace.syncs_below("/mail/"), trace.syncs_below("/raft/log/"));
+    let (of_mail, of_log) = (syncs_of_mail(&trace), trace.syncs_below("/raft/log/"));
     assert_eq!(of_mail.len(), 2 * 10, "{of_mail:#?}");
     assert!(of_log.len() <= 1, "{of_log:#?}");
 }

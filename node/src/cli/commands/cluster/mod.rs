@@ -59,7 +59,7 @@ pub(crate) enum ClusterCommand {
     ///
     /// Stop all nodes, then run this on one of them with its --config FILE. It reads every journal below
     /// mail.root and exits with 65 if any is unreadable. Afterwards start this node, and start the others
-    /// with an empty node.state_dir.
+    /// without the directory `raft` in node.state_dir.
     Rebuild,
     /// Make this node the whole site, when the majority is gone for good
     ///

@@ -34,7 +34,7 @@ pub(crate) fn run(globals: &Globals, purpose: Purpose) -> Result<Exit, AdminErro
             "now start this node: `roost serve`".to_owned()
         } else {
             format!(
-                "now start this node, and with empty state_dirs the nodes {:?}: they follow it as soon as they are a majority",
+                "now start this node, and the nodes {:?} without a directory `raft` in their state_dir: they follow it as soon as they are a majority",
                 rebuilt.others
             )
         });

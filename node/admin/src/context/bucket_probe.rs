@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use objects::{Claim, SiteBucket};
 use parking_lot::Mutex;
 
+use super::verdict::{HealthFinding, HealthLevel};
 use crate::time;
 
 /// A success counts for this long, unless another request fails.
@@ -25,6 +26,29 @@ pub(super) enum BucketState {
     /// It accepts writes, but has objects that nobody has claimed.
     Unclaimed,
     Failed(String),
+}
+
+impl BucketState {
+    /// Says why this site deletes no object, if it lacks the claim.
+    pub(super) fn claim_finding(&self) -> Option<HealthFinding> {
+        match self {
+            Self::Foreign { renewed_unix_s } => {
+                let renewed = time::format::text(*renewed_unix_s);
+                Some(HealthFinding::new(
+                    HealthLevel::Degraded,
+                    format!("another copy of this site has claimed its objects, last at {renewed} UTC, so none is deleted here"),
+                    "If that copy is gone, as after a restore or a reset, run `roost objects claim --yes`. A test copy needs a \
+                     bucket of its own.",
+                ))
+            }
+            Self::Unclaimed => Some(HealthFinding::new(
+                HealthLevel::Degraded,
+                "the site's objects have no claim, and may belong to another copy of this site, so none is deleted here".to_owned(),
+                "If this is the live site, run `roost objects claim --yes`. A test copy needs a bucket of its own.",
+            )),
+            Self::NotConfigured | Self::Unknown | Self::WrittenAt(_) | Self::Failed(_) => None,
+        }
+    }
 }
 
 #[derive(Default)]

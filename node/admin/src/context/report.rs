@@ -338,22 +338,7 @@ impl NodeContext {
                 ));
             }
         }
-        if let BucketState::Foreign { renewed_unix_s } = bucket {
-            let renewed = time::format::text(renewed_unix_s);
-            findings.push(HealthFinding::new(
-                HealthLevel::Degraded,
-                format!("another copy of this site has claimed its objects, last at {renewed} UTC, so none is deleted here"),
-                "If that copy is gone, as after a restore or a reset, run `roost objects claim --yes`. A test copy needs a \
-                 bucket of its own.",
-            ));
-        }
-        if bucket == BucketState::Unclaimed {
-            findings.push(HealthFinding::new(
-                HealthLevel::Degraded,
-                "the site's objects have no claim, and may belong to another copy of this site, so none is deleted here".to_owned(),
-                "If this is the live site, run `roost objects claim --yes`. A test copy needs a bucket of its own.",
-            ));
-        }
+        findings.extend(bucket.claim_finding());
         let can_store = failure.is_none() && is_volume_probed && bucket != BucketState::Unknown;
 
         if time::trusted::clock_lead().is_some() {

@@ -22,7 +22,7 @@ use crate::settings::node_file::NodeFile;
 pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Exit, AdminError> {
     let socket = socket(globals);
     if let Command::Adopt(args) = command
-        && args.dry_run
+        && args.is_preview_of_path()
         && !socket.as_ref().is_ok_and(|socket| std::os::unix::net::UnixStream::connect(socket).is_ok())
     {
         return super::commands::adopt::dry_run_offline(args, globals);
@@ -104,8 +104,10 @@ fn arguments(command: &Command, globals: &Globals, words: Vec<OsString>) -> Resu
     if let Command::Restore(args) = command {
         return args.to_arguments().map(with_json);
     }
-    if let Command::Release(args) = command {
-        return args.to_arguments().map(with_json);
+    if let Command::Release(args) = command
+        && let Some(words) = args.to_arguments()?
+    {
+        return Ok(with_json(words));
     }
 
     let word = |word: OsString| {

@@ -22,8 +22,11 @@ pub(crate) struct UserSelector {
 }
 
 impl UserSelector {
+    pub(crate) const ALL: Self = Self { all: true, pattern: None };
+    pub(crate) const NONE: Self = Self { all: false, pattern: None };
+
     /// The pattern, if the options can select several users.
-    pub(super) fn wildcard(&self) -> Option<&str> {
+    pub(crate) fn wildcard(&self) -> Option<&str> {
         if self.all { Some("*") } else { self.pattern.as_deref().filter(|pattern| is_pattern(pattern)) }
     }
 

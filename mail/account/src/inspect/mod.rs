@@ -3,4 +3,5 @@
 pub mod altmove;
 pub mod dump;
 pub mod offline;
+pub mod other_server;
 pub mod saved;

@@ -18,6 +18,7 @@ use store::format::maildir::base_epoch;
 use store::format::{self, Format};
 use store::paths::{Home, StorageOptions};
 
+use super::other_server::JournalFacts;
 use crate::owner::admin::convert::recorded_format;
 use crate::owner::open::{OpenError, newest_readable, replay_after};
 use crate::owner::state::AccountImage;
@@ -28,6 +29,7 @@ pub struct OfflineAccount {
     /// The number of files that other programs added to the Maildir since its last scan. They are not
     /// messages yet.
     pub unnamed: u64,
+    pub facts: JournalFacts,
     format: Arc<dyn Format>,
 }
 
@@ -74,7 +76,12 @@ impl OfflineAccount {
             None => format::of_account(fs, &home, StoreKind::Maildir, Epoch::from_u64(0))?,
         };
         let unnamed = count_unscanned(&*format, &snapshot)?;
-        Ok(Some(Self { snapshot, unnamed, format }))
+        Ok(Some(Self { snapshot, unnamed, facts: JournalFacts::of(&image), format }))
+    }
+
+    /// Whether new mail goes to a Maildir.
+    pub fn has_maildir(&self) -> bool {
+        self.format.maildir().is_some()
     }
 
     /// Opens a message's body.

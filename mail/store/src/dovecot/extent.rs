@@ -28,6 +28,11 @@ pub struct BodyExtent {
 }
 
 impl BodyExtent {
+    /// Whether Roost has written the file, beside the legacy store.
+    pub fn is_in_home(&self) -> bool {
+        self.file.starts_with(crate::format::adopted::HOME_PREFIX)
+    }
+
     /// Creates a placeholder for a message that was in `file` but whose position and contents are lost. It is
     /// never read.
     pub(crate) fn missing_in(file: &str) -> Self {

@@ -28,6 +28,7 @@ mod index_flags;
 mod legacy;
 mod list_index;
 pub(crate) mod lists;
+pub mod mailbox_log;
 mod maildir;
 mod maildirsize;
 mod mbox;

@@ -39,7 +39,7 @@ use crate::paths::Home;
 const REFERENCE_PREFIX: &str = "in ";
 /// Path prefix for Roost's own files in the home. Earlier releases resolve all paths from the legacy store's
 /// root, and this prefix lets them find these files too.
-pub(super) const HOME_PREFIX: &str = "../";
+pub(crate) const HOME_PREFIX: &str = "../";
 
 pub struct AdoptedStore {
     ours: Maildir,

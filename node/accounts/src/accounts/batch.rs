@@ -92,7 +92,10 @@ impl Account {
             self.begin_backup_only();
         }
 
-        let owner = self.drop_if_home_changed(owner);
+        let mut owner = self.drop_if_home_changed(owner);
+        if batch.close.is_some() || (needed && self.residence.is_resting()) {
+            owner = self.drop_if_taken_over(owner);
+        }
         let mut owner = if batch.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
         if (needed || self.activity.sessions() > 0)
             && let Some(open) = &mut owner
@@ -147,6 +150,7 @@ impl Account {
         if batch.close.is_some() {
             self.close_owner(owner.take());
         } else if is_unused {
+            owner = self.drop_if_taken_over(owner);
             owner = self.drop_if_broken(owner.and_then(|open| self.rest_or_close(open)));
         }
         self.queue.lock().was_idle = is_unused && owner.is_none();

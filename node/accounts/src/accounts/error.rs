@@ -8,6 +8,7 @@ use locking::NodeId;
 use model::AccountId;
 
 use super::homes::HomePathError;
+use super::homes::other_server::evidence::Evidence;
 
 /// Why the registry cannot provide an account or act on it.
 #[derive(Debug, thiserror::Error)]
@@ -50,6 +51,13 @@ pub enum AccountError {
          to take it over"
     )]
     NotAdopted,
+    #[error(
+        "another server has written the store since Roost served it: {why}. Stop that server, and run \
+         `roost adopt --user {user}` or `roost adopt -A`"
+    )]
+    OtherServer { user: String, why: Evidence },
+    #[error("the account cannot be handed back in place, because {0}: use --to and a directory")]
+    NotInPlace(String),
     #[error("the account is on its way to or from another server: try again later")]
     InTransit,
     #[error("the account was closed")]
@@ -134,6 +142,7 @@ impl AccountError {
             Self::DataLost { .. }
                 | Self::Offline { .. }
                 | Self::DeletedHome { .. }
+                | Self::OtherServer { .. }
                 | Self::StoredElsewhere { .. }
                 | Self::Home(_)
                 | Self::Journal(_)

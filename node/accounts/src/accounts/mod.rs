@@ -166,6 +166,8 @@ pub struct Account {
     pub has_default_home: AtomicBool,
     /// True once `roost adopt` has been run for this account.
     pub may_adopt: AtomicBool,
+    /// True if the store had Dovecot's indexes at the last look ([`homes::other_server::evidence`]).
+    has_dovecots_files: AtomicBool,
     /// The permit to keep files open between batches.
     slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
     shared: Arc<RegistryContext>,
@@ -277,6 +279,7 @@ impl Account {
             fs: Arc::new(fs),
             has_default_home: AtomicBool::new(false),
             may_adopt: AtomicBool::new(false),
+            has_dovecots_files: AtomicBool::new(false),
             slot: Mutex::default(),
             shared: Arc::clone(&registry.shared),
             pool: Arc::downgrade(&registry.pool),

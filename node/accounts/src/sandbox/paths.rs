@@ -107,9 +107,11 @@ impl AllowedPaths {
             acl.namespace.iter().flat_map(|namespace| &namespace.private_index).chain(&acl.private_index);
         let sides =
             mail.location.iter().chain(&public).flat_map(|at| [&at.index, &at.control, &at.list_index]);
-        let read_only =
-            indexes.chain(sides.flatten()).chain(&mail.attachment_dir).chain(&mail.attribute_file);
+        let read_only = indexes.chain(&mail.attachment_dir).chain(&mail.attribute_file);
         self.readable.extend(read_only.filter_map(UserPath::common_prefix));
+        // A hand-back writes Dovecot's indexes, lists and personal scripts.
+        let personal = sieve.personal.iter().flat_map(|own| [&own.directory, &own.active]);
+        self.writable.extend(sides.flatten().chain(personal.clone()).filter_map(UserPath::common_prefix));
 
         let on_imap = sieve.imap.iter().flat_map(|entry| [&entry.before, &entry.after]).flatten();
         let scripts =
@@ -120,11 +122,7 @@ impl AllowedPaths {
                     ScriptSource::Dict { .. } => None,
                 },
             );
-        let personal = sieve
-            .personal
-            .iter()
-            .flat_map(|own| [&own.directory, &own.active])
-            .filter_map(UserPath::common_prefix);
+        let personal = personal.filter_map(UserPath::common_prefix);
         self.readable.extend(scripts.chain(personal).flat_map(|path| around(&path)));
     }
 

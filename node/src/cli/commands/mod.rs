@@ -24,6 +24,7 @@ pub(crate) mod export;
 pub(crate) mod expunge;
 pub(crate) mod fetch;
 pub(crate) mod flags;
+mod hand_back;
 pub(crate) mod hold;
 pub(crate) mod index;
 pub(crate) mod invite;

@@ -13,8 +13,11 @@ use model::{MailboxId, MailboxName};
 use serde_json::json;
 use store::body::Body;
 use store::dovecot::release::{MBOX_FILE, Mailbox, Message, Release, ReleaseFormat, SCRIPTS};
-use store::dovecot::{Guids, MaildirQuota};
+use store::dovecot::{Guids, Layout, MaildirQuota};
+use store::format::maildir::NameEscape;
+use store::transform::Encoding;
 
+use super::hand_back::on_files;
 use crate::accounts::Account;
 use crate::admin::deletion::{AccountDeleted, HandBack};
 use crate::admin::search::unreadable;
@@ -24,6 +27,9 @@ use crate::cli::exit::Exit;
 use crate::cli::output::{BlockingOutput, Context};
 use crate::cli::paths::{absolute_argument, normalize};
 use crate::cli::per_user::UserOutput;
+use crate::cli::select_users::{UserPosition, UserSelector};
+use crate::cli::target::CommandTarget;
+use crate::server::storage_options::name_escape;
 use crate::time;
 
 /// Maximum number of missing messages listed in the error text.
@@ -31,23 +37,45 @@ const LISTED_MAX: usize = 50;
 /// Messages between progress updates.
 const PROGRESS_EVERY: u64 = 100;
 
-/// Export an account as a store that Dovecot can open
+/// Export an account as a store that Dovecot can open, or hand users back to Dovecot
 ///
-/// Clients of a Dovecot 2.3 or 2.4 that serves DIR see the same mailboxes, UIDs, flags and UIDLs. Without
-/// --hand-back, the account is not changed and Roost keeps serving it. DIR
+/// Clients of a Dovecot 2.3 or 2.4 that serves the store see the same mailboxes, UIDs, flags and UIDLs.
+///
+/// With --hand-back and no DIR, the export replaces the account's store and its Sieve scripts, in the places that
+/// Dovecot's configuration names. A Maildir is not copied. The command ends the user's sessions, and can be repeated.
+///
+/// With DIR and without --hand-back, the account is not changed and Roost keeps serving it. DIR
 /// contains the file `roost-release-unfinished` until the export is complete and durable. Messages whose
 /// files are missing are listed and skipped, and the command then exits with 65.
 #[derive(Debug, Args)]
+#[command(override_usage = "roost release [OPTIONS] <USER> --to <FORMAT> <DIR>\n       \
+                            roost release [OPTIONS] <USER> --hand-back\n       \
+                            roost release [OPTIONS] -A --hand-back")]
 pub(crate) struct ReleaseArgs {
-    pub(crate) user: String,
+    #[command(flatten)]
+    pub(super) whom: UserSelector,
+    #[arg(required_unless_present_any = ["all", "pattern"], conflicts_with_all = ["all", "pattern"])]
+    pub(super) user: Option<String>,
     /// Output format, as named in Dovecot's mail_location
-    #[arg(long, value_name = "FORMAT")]
-    to: Format,
+    #[arg(long, value_name = "FORMAT", requires = "dir", required_unless_present = "hand_back")]
+    to: Option<Format>,
     /// A new or empty directory on the node that owns the account
-    dir: PathBuf,
+    #[arg(requires = "to")]
+    dir: Option<PathBuf>,
     /// Then set the account aside at all sites, and defer the user until the next `roost adopt`
     #[arg(long)]
     hand_back: bool,
+    /// Write the messages without the configured compression and encryption
+    #[arg(long)]
+    plain: bool,
+}
+
+/// Where an export is written.
+pub(super) struct Destination {
+    pub(super) root: PathBuf,
+    pub(super) to: ReleaseFormat,
+    /// The layout that Dovecot is configured with. Without one, the names decide.
+    pub(super) layout: Option<Layout>,
 }
 
 /// Store formats, named as in Dovecot's `mail_location`.
@@ -71,17 +99,24 @@ impl From<Format> for ReleaseFormat {
 }
 
 impl ReleaseArgs {
-    /// The arguments to send to the node. The path is made absolute, because the node has a different working
-    /// directory.
-    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, AdminError> {
-        let format = self.to.name();
-        let dir = absolute_argument(&self.dir)?;
-        let mut words: Vec<String> =
-            ["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into();
-        if self.hand_back {
-            words.insert(1, "--hand-back".to_owned());
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::Chosen {
+            selector: &self.whom,
+            words: self.user.as_slice(),
+            place: UserPosition::First,
         }
-        Ok(words)
+    }
+
+    /// The arguments to send to the node, if they have a path. That is made absolute, because the node has a
+    /// different working directory.
+    pub(crate) fn to_arguments(&self) -> Result<Option<Vec<String>>, AdminError> {
+        let (Some(user), Some(to), Some(dir)) = (&self.user, self.to, &self.dir) else { return Ok(None) };
+        let flags = [(self.hand_back, "--hand-back"), (self.plain, "--plain")];
+
+        let mut words = vec!["release".to_owned()];
+        words.extend(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| (*flag).to_owned()));
+        words.extend(["--to", &to.name(), "--", user, &absolute_argument(dir)?].map(str::to_owned));
+        Ok(Some(words))
     }
 }
 
@@ -92,22 +127,32 @@ impl Format {
 }
 
 pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, AdminError> {
+    let (Some(name), Some(to), Some(dir)) = (&args.user, args.to, &args.dir) else {
+        return super::hand_back::run(context, args).await;
+    };
+
     let services = &context.running.services;
-    let user = context.target(&args.user, UserLookup::Current).await?;
+    let user = context.target(name, UserLookup::Current).await?;
     let record = &user.record;
     let home = services.homes.home(record).map_err(|error| AdminError::usage(error.to_string()))?;
     // The home is scanned for mail, so an export inside it could end up being served.
-    if normalize(&args.dir).starts_with(normalize(&home)) {
+    if normalize(dir).starts_with(normalize(&home)) {
         let message = format!("choose a directory outside of the account's own home {}", home.display());
         return Err(AdminError::usage(message));
     }
 
     let hand_back = if args.hand_back { Some(HandBack::begin(context, &user).await?) } else { None };
-    let (snapshot, written) = export(context, record, args).await?;
-    let mut output = describe(&snapshot, &written, args.to, &args.dir);
+    if args.hand_back {
+        let account = context.open(record).await?.account;
+        on_files(context, &account, |account| Ok(account.discard_handover()?)).await?;
+    }
+
+    let destination = Destination { root: dir.clone(), to: to.into(), layout: None };
+    let (snapshot, written) = export(context, record, destination, args).await?;
+    let mut output = describe(&snapshot, &written, to, dir);
     if let Some(hand_back) = hand_back.filter(|_| written.lost.is_empty()) {
         let stale = |error: AdminError| {
-            let dir = args.dir.display();
+            let dir = dir.display();
             AdminError::new(
                 error.kind,
                 format!("{error}; unless the user is deferred now, remove {dir} and repeat the command"),
@@ -117,22 +162,22 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
     }
 
     let said = context.respond(output.text, output.value).await?;
-    if written.lost.is_empty() {
-        return Ok(said);
-    }
+    if written.lost.is_empty() { Ok(said) } else { Err(lost_messages(written.lost, args)) }
+}
 
-    let count = written.lost.len();
-    let mut lost = written.lost;
+pub(super) fn lost_messages(mut lost: Vec<String>, args: &ReleaseArgs) -> AdminError {
+    let count = lost.len();
     if count > LISTED_MAX {
         lost.truncate(LISTED_MAX);
-        lost.push("and more: --json lists them all".to_owned());
+        let all = if args.dir.is_some() { "--json" } else { "`roost verify`" };
+        lost.push(format!("and more: {all} lists them all"));
     }
     let lost = lost.join("\n");
     let also = if args.hand_back { ", and the user was not handed back" } else { "" };
-    Err(AdminError::new(
+    AdminError::new(
         ErrorKind::Data,
         format!("the files of {count} messages are gone, so these were not exported{also}:\n{lost}"),
-    ))
+    )
 }
 
 fn add_hand_back(
@@ -151,9 +196,14 @@ fn add_hand_back(
     output.value["pending_sites"] = json!(pending_sites);
 }
 
-async fn export(
+pub(super) fn encoding(context: &Context, args: &ReleaseArgs) -> Encoding {
+    if args.plain { Encoding::default() } else { context.running.services.spool.encoding().clone() }
+}
+
+pub(super) async fn export(
     context: &Context,
     record: &UserRecord,
+    Destination { root, to, layout }: Destination,
     args: &ReleaseArgs,
 ) -> Result<(Arc<Snapshot>, Written), AdminError> {
     let services = &context.running.services;
@@ -167,18 +217,27 @@ async fn export(
     }
 
     let fs = Arc::clone(&one.account.fs);
-    let root = args.dir.clone();
-    let to = args.to.into();
     let account = Arc::clone(&one.account);
     let guids = legacy_guids(context, record).await?;
-    let encoding = services.spool.encoding().clone();
+    let encoding = encoding(context, args);
+    let is_escaped = layout == Some(Layout::MaildirPlusPlus);
+    let escape = if is_escaped { name_escape(&context.running.config) } else { NameEscape::default() };
     let mut bodies = LiveBodies { reader, account, out: context.blocking() };
     let released = Arc::clone(&snapshot);
     let release = move || {
         let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
-        let names = views(&released).map(|(name, _)| name);
-        let begun = Release::begin(fs, &root, to, names, now)?.with_encoding(encoding);
+        let names: Vec<_> = views(&released).map(|(name, _)| escape.stored(name)).collect();
+        let begun = match layout {
+            Some(layout) => Release::begin_with_layout(fs, &root, to, layout, &Vec::from_iter(&names), now)?,
+            None => Release::begin(fs, &root, to, &names, now)?,
+        };
+
+        let begun = begun.with_encoding(encoding).with_escape(escape);
         write_contents(begun, &released, &guids, &mut bodies).map_err(|failure| {
+            // A hand-back in place removes its own remains.
+            if layout.is_some() {
+                return failure;
+            }
             let root = root.display();
             let message =
                 format!("{failure}; {root} is incomplete: remove it before you release the account again");
@@ -192,7 +251,7 @@ async fn export(
 /// Says what was written, and how Dovecot opens it.
 pub(super) fn describe(snapshot: &Snapshot, written: &Written, to: Format, root: &Path) -> UserOutput {
     let mailboxes = views(snapshot).count();
-    let messages = snapshot.messages.saturating_sub(written.expunged + written.lost.len() as u64);
+    let messages = written.messages_of(snapshot);
     let format = to.name();
     let dir = root.display();
     let uses: Vec<_> = snapshot
@@ -287,7 +346,13 @@ pub(super) struct Written {
     pub(super) lost: Vec<String>,
     needs_fs_layout: bool,
     /// The name of the active script in the export.
-    active_script: Option<String>,
+    pub(super) active_script: Option<String>,
+}
+
+impl Written {
+    pub(super) fn messages_of(&self, snapshot: &Snapshot) -> u64 {
+        snapshot.messages.saturating_sub(self.expunged + self.lost.len() as u64)
+    }
 }
 
 pub(super) enum ReleasedBody {

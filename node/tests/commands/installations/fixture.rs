@@ -99,22 +99,22 @@ impl Installation {
             .args(["-c", "mkdir -p vmail && chown -R $(cat owner) vmail rules"])
             .status()
             .unwrap();
-        let serve = |site: &Self, config| {
-            ChildGuard(
-                site.command("/usr/sbin/dovecot")
-                    .args(["-F", "-c"])
-                    .arg(site.node.path(config))
-                    .spawn()
-                    .unwrap(),
-            )
-        };
         if site.node.path("panel.conf").exists() {
-            site.dict_server = Some(serve(&site, "panel.conf"));
+            site.dict_server = Some(site.serve("panel.conf"));
             eventually("the dict server", || site.node.path("panel/dict").exists().then_some(()));
         }
-        site.dovecot = Some(serve(&site, "dovecot.conf"));
-        connect_tcp(imap).read_reply("* OK");
+        site.start_dovecot();
         Some(site)
+    }
+
+    fn serve(&self, config: &str) -> ChildGuard {
+        let mut command = self.command("/usr/sbin/dovecot");
+        ChildGuard(command.args(["-F", "-c"]).arg(self.node.path(config)).spawn().unwrap())
+    }
+
+    pub(super) fn start_dovecot(&mut self) {
+        self.dovecot = Some(self.serve("dovecot.conf"));
+        connect_tcp(self.imap).read_reply("* OK");
     }
 
     /// Dovecot 2.4 needs a newer C library, so it gets a private `/usr`.
@@ -227,6 +227,7 @@ impl Installation {
                 std::os::unix::net::UnixStream::connect(entry.as_ref().unwrap().path()).err()
             });
         }
+        let _ = std::fs::remove_dir_all(path("removed"));
         std::fs::rename(path("dovecot"), path("removed")).unwrap();
     }
 
@@ -277,7 +278,7 @@ impl Installation {
         }
     }
 
-    fn manage_scripts(&self, commands: &str) -> String {
+    pub(super) fn manage_scripts(&self, commands: &str) -> String {
         let mut client = connect_tcp(self.sieve);
         client.read_reply("OK");
         client.command("AUTHENTICATE \"PLAIN\" \"AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=\"", "OK");
@@ -286,7 +287,7 @@ impl Installation {
     }
 
     /// Messages, UIDs, flags, subscriptions with their separator, and scripts.
-    fn view(&self) -> impl PartialEq + std::fmt::Debug + use<> {
+    pub(super) fn view(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let mut mail = account(&Endpoint::Tcp(self.imap));
         // In a Maildir the save date is a file's change time, which a change of flags moves.
         mail.values_mut()

@@ -4,6 +4,7 @@ mod debian;
 mod doveadm;
 mod fixture;
 mod folder_keys;
+mod going_back;
 mod locations;
 mod moving_users;
 mod office;

@@ -1,8 +1,17 @@
-//! `roost release --hand-back` with two sites.
+//! `roost release --hand-back` with two sites, several nodes, failures and each kind of storage.
 
-use crate::fixtures::node::{ADA, CliOutput, Node, eventually};
-use crate::fixtures::old_server::{Session, account};
+use testkit::databases::DatabaseProcess;
+use testkit::storage::{P256, bucket_keys, encryption_keys};
+
+use crate::backup::fixture::shell;
+use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, eventually, has_root};
+use crate::fixtures::nodes::{Nodes, user};
+use crate::fixtures::old_server::{Dovecot, Session, account};
 use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::traced::{Traced, is_possible};
+
+const ALL_IN_PLACE: &[&str] = &["release", "-A", "--hand-back"];
+const HOME: &str = "mail/example.org/ada";
 
 fn hand_back(node: &Node) -> CliOutput {
     node.roost(&["release", ADA, "--hand-back", "--to", "maildir", node.path("run/export").to_str().unwrap()])
@@ -45,4 +54,133 @@ fn a_held_account_is_not_handed_back() {
 
     hand_back(&node).fails(77);
     assert!(node.deliver_to(ADA, "later").starts_with("250"));
+}
+
+fn fill(node: &Node) {
+    node.roost(&["mailbox", "create", ADA, "Work"]).ok();
+    node.save(ADA, "Work", "Subject: filed\r\n\r\n");
+    assert!(node.deliver_to(ADA, "before").starts_with("250"));
+}
+
+/// Hands all users back, and checks that a Dovecot without plugins shows Ada's account as Roost did.
+fn check_served_by_dovecot(node: &Node, format: &str, flags: &[&str]) {
+    let before = account(&node.imap());
+    node.roost(&[ALL_IN_PLACE, flags].concat()).ok();
+
+    let store = node.path(HOME).join(format);
+    let settings = format!("mail_location = {format}:{}\n", store.display());
+    let Some(dovecot) = Dovecot::start_with(&settings) else { return };
+    assert_eq!(account(&dovecot.imap()), before);
+}
+
+#[test]
+fn encrypted_mail_in_alternative_storage_is_written_out() {
+    let node = Node::prepare();
+    let keys = encryption_keys(&node.path("site"), P256);
+    let node = node.with_mail(&format!("format = \"mdbox\"\nalternative = \"run/old\"\n{keys}"));
+    shell(&node, "mkdir -m 777 run/old && chmod a+r site.key");
+    let node = node.started();
+    fill(&node);
+    node.roost(&["altmove", ADA, "--before", "2100-01-01"]).ok();
+
+    check_served_by_dovecot(&node, "mdbox", &["--plain"]);
+}
+
+#[test]
+fn objects_are_written_out() {
+    let Some(server) = DatabaseProcess::minio(false) else { return };
+    let bucket = bucket_keys(([127, 0, 0, 1], server.port).into());
+    let node = Node::prepare().with_mail(&format!("format = \"objects\"\n{bucket}")).started();
+    fill(&node);
+
+    check_served_by_dovecot(&node, "mdbox", &[]);
+}
+
+#[test]
+fn a_user_with_a_uid_owns_the_store_and_the_scripts_under_the_sandbox() {
+    let Some(node) = has_root().then(Node::prepare) else { return };
+    shell(&node, "mkdir home sieve && install -d -m 700 -o 61001 home/ada sieve/ada");
+    node.write("users", &format!("{ADA}:{{PLAIN}}secret:61001:61001::@DIR@/home/ada::\n"));
+    node.edit_config("[node]\n", &format!("[node]\nsandbox_paths = [{:?}]\n", node.path("home")));
+    let scripts = node.path("sieve/%n").display().to_string();
+    let personal = format!("[sieve]\npersonal = \"file:{scripts}/all;active={scripts}/active\"\n");
+    let node = node.with_mail("owner = \"userdb\"").with_sections(&personal).started();
+    fill(&node);
+    node.roost_with(&["sieve", "put", ADA, "main", "--activate"], b"keep;").ok();
+
+    node.roost(ALL_IN_PLACE).ok();
+    assert_eq!(node.read("sieve/ada/active"), "keep;");
+    assert_eq!(shell(&node, "find home/ada sieve/ada ! -uid 61001"), "");
+    node.roost(&["adopt", "-A"]).ok();
+    assert_eq!(node.inbox_subjects(ADA), ["before"]);
+}
+
+#[test]
+fn one_refusal_stops_no_other_user_and_fails_the_command() {
+    let node = Node::start();
+    fill(&node);
+    node.deliver_to(GRACE, "hers");
+    node.roost(&["hold", "set", ADA, "--reason=x"]).ok();
+
+    let ran = node.roost(&[ALL_IN_PLACE, &["--json"]].concat());
+    let replies: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap();
+    assert_eq!((ran.code, &replies[GRACE]["messages"]), (77, &1.into()), "{ran:?}");
+    assert!(node.deliver_to(ADA, "later").starts_with("250"));
+    assert!(node.deliver_to(GRACE, "early").starts_with('4'));
+}
+
+#[test]
+fn the_second_site_follows_a_hand_back_in_place_and_gets_the_account_again() {
+    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    fill(&a);
+    b.deliver_to(ADA, "there");
+
+    a.roost(ALL_IN_PLACE).ok();
+    assert!(b.deliver_to(ADA, "early").starts_with('4'));
+    assert!(b.roost(&["release", ADA, "--hand-back"]).fails(65).contains("no store here"));
+
+    a.roost(&["adopt", "-A"]).ok();
+    eventually("the delivery", || b.deliver_to(ADA, "after").starts_with("250").then_some(()));
+    for site in [&a, &b] {
+        eventually("all messages", || (site.inbox_count(ADA) == 3).then_some(()));
+    }
+}
+
+#[test]
+fn any_node_hands_back_and_adopts_the_users_of_all() {
+    let nodes = Nodes::start(3);
+    for number in 0..3 {
+        nodes.save(1, &user(number), "Subject: mine\r\n\r\n");
+        nodes.move_account(&user(number), number + 1);
+    }
+
+    nodes.roost(1, ALL_IN_PLACE).ok();
+    let adopted = nodes.roost(2, &["adopt", "-A", "--json"]).json();
+    for number in 0..3 {
+        let reply = &adopted[user(number)];
+        assert_eq!((&reply["messages"], &reply["served_before"]), (&1.into(), &false.into()), "{adopted}");
+    }
+}
+
+#[test]
+fn a_repeat_finishes_a_hand_back_that_was_killed() {
+    // The note is saved, the old files have moved, and the export has moved.
+    for (directory, sync) in [("", 1), ("Maildir", 2), ("Maildir", 3)] {
+        let Some(mut node) = is_possible().then(Node::start) else { return };
+        fill(&node);
+        let before = account(&node.imap());
+        node.stop();
+        node.start_again();
+
+        let watched: std::path::PathBuf = node.path(HOME).join(directory).components().collect();
+        let traced = Traced::kill_at_sync(&node, &watched, sync);
+        assert_ne!(node.roost(ALL_IN_PLACE).code, 0, "{directory} {sync}");
+        traced.finish(true);
+        node.kill();
+        node.start_again();
+
+        node.roost(ALL_IN_PLACE).ok();
+        node.roost(&["adopt", "-A"]).ok();
+        assert_eq!(account(&node.imap()), before, "{directory} {sync}");
+    }
 }

@@ -95,7 +95,7 @@ impl LeftOutCheck {
         let mut strays = Vec::new();
         for mailbox in &legacy.mailboxes {
             let first = mailbox.uid_validity.and_then(|validity| retaken.get(&validity));
-            let count = self.count_unadopted(mailbox, first.copied().unwrap_or(0), shown);
+            let count = count_unadopted(&self.mailboxes, mailbox, first.copied().unwrap_or(0), shown);
             if count > 0 {
                 let why = format!(
                     "{count} messages of {} were added after the account was taken over; `roost adopt` copies them",
@@ -106,22 +106,26 @@ impl LeftOutCheck {
         }
         strays
     }
+}
 
-    /// Counts the messages from the UID `first` on whose UID the account has not reached, or has given to a message of its own.
-    fn count_unadopted(&self, legacy: &LegacyMailbox, first: u32, shown: &Snapshot) -> usize {
-        let Some(validity) = legacy.uid_validity.and_then(UidValidity::new) else { return 0 };
-        let view = shown.by_name(&legacy.name).and_then(|entry| entry.view.as_ref());
-        let view = view.filter(|view| view.uid_validity == validity);
-        // A damaged mailbox may have been adopted under another UIDVALIDITY.
-        if view.is_none() && !legacy.is_whole {
-            return 0;
-        }
-
-        let adopted = self.mailboxes.iter().filter(|known| known.has_uids(validity));
-        let greatest = adopted.map(|known| known.greatest_uid(validity)).max().unwrap_or(0);
-        let is_own =
-            |uid| view.and_then(|view| view.by_uid(uid)).is_some_and(|ours| !ours.entry.is_imported());
-        let later = legacy.messages.iter().filter(|message| message.uid.get() >= first);
-        later.filter(|message| message.uid.get() > greatest || is_own(message.uid)).count()
+/// Counts the messages from the UID `first` on whose UID the account has not reached, or has given to a message of its own.
+pub(crate) fn count_unadopted(
+    mailboxes: &[Mailbox],
+    legacy: &LegacyMailbox,
+    first: u32,
+    shown: &Snapshot,
+) -> usize {
+    let Some(validity) = legacy.uid_validity.and_then(UidValidity::new) else { return 0 };
+    let view = shown.by_name(&legacy.name).and_then(|entry| entry.view.as_ref());
+    let view = view.filter(|view| view.uid_validity == validity);
+    // A damaged mailbox may have been adopted under another UIDVALIDITY.
+    if view.is_none() && !legacy.is_whole {
+        return 0;
     }
+
+    let adopted = mailboxes.iter().filter(|known| known.has_uids(validity));
+    let greatest = adopted.map(|known| known.greatest_uid(validity)).max().unwrap_or(0);
+    let is_own = |uid| view.and_then(|view| view.by_uid(uid)).is_some_and(|ours| !ours.entry.is_imported());
+    let later = legacy.messages.iter().filter(|message| message.uid.get() >= first);
+    later.filter(|message| message.uid.get() > greatest || is_own(message.uid)).count()
 }

@@ -6,7 +6,7 @@ pub(crate) mod convert;
 pub mod explain;
 pub(crate) mod hidden_mail;
 pub mod inventory;
-mod left_out;
+pub(crate) mod left_out;
 pub(crate) mod purge;
 pub mod restore;
 mod undo;

@@ -113,6 +113,11 @@ impl BodyVerifier {
         is_read_only && !self.left_out.left_in_legacy(adopted, shown).is_empty()
     }
 
+    /// The files that may hold mail which the account lacks. Blocks on disk I/O.
+    pub fn left_out(&self, shown: &Snapshot) -> Vec<Problem> {
+        self.left_out.run(shown)
+    }
+
     /// The number of bytes read.
     pub fn bytes(&self) -> u64 {
         self.verified.bytes

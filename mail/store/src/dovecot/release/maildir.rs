@@ -45,7 +45,7 @@ pub(super) fn layout(names: &[&MailboxName]) -> Layout {
 /// Checks that `layout` can represent `name`. The error gives the reason.
 pub(super) fn check(name: &MailboxName, layout: Layout) -> Result<(), String> {
     if layout != Layout::Directories {
-        return Ok(());
+        return directory_name(name).map(drop).map_err(|why| why.to_string());
     }
 
     let is_taken = |level: &String| {

@@ -19,6 +19,7 @@ use nfs_compat::{Fs, Result};
 use super::legacy::{Layout, names};
 use super::maildirsize::{self, MaildirQuota};
 use crate::body::Body;
+use crate::format::maildir::NameEscape;
 use crate::format::maildir::lists::write_subscriptions;
 use crate::transform::Encoding;
 use maildir::MaildirMailbox;
@@ -113,6 +114,7 @@ pub struct Release {
     last_uid_validity: u32,
     messages: Messages,
     encoding: Encoding,
+    escape: NameEscape,
 }
 
 /// Format-specific state for storing messages.
@@ -147,9 +149,20 @@ impl Release {
         now_unix_s: u32,
     ) -> Result<Self, ReleaseError> {
         let mailboxes: Vec<_> = mailboxes.into_iter().collect();
-        let layout = maildir::layout(&mailboxes);
-        let in_directories = mbox::needs_directories(&mailboxes);
-        for name in mailboxes {
+        Self::begin_with_layout(fs, root, to, maildir::layout(&mailboxes), &mailboxes, now_unix_s)
+    }
+
+    /// Like [`Self::begin`], but a Maildir gets this layout.
+    pub fn begin_with_layout(
+        fs: Arc<dyn Fs>,
+        root: &Path,
+        to: ReleaseFormat,
+        layout: Layout,
+        mailboxes: &[&MailboxName],
+        now_unix_s: u32,
+    ) -> Result<Self, ReleaseError> {
+        let in_directories = mbox::needs_directories(mailboxes);
+        for &name in mailboxes {
             let checked = match to {
                 ReleaseFormat::Maildir => maildir::check(name, layout),
                 ReleaseFormat::Mdbox | ReleaseFormat::Sdbox | ReleaseFormat::Mbox => mdbox::check(name),
@@ -182,11 +195,17 @@ impl Release {
             last_uid_validity: 0,
             messages,
             encoding: Encoding::default(),
+            escape: NameEscape::default(),
         })
     }
 
     pub fn with_encoding(self, encoding: Encoding) -> Self {
         Self { encoding, ..self }
+    }
+
+    /// The names given to [`Self::begin_with_layout`] must be escaped already.
+    pub fn with_escape(self, escape: NameEscape) -> Self {
+        Self { escape, ..self }
     }
 
     /// True if Dovecot must be configured with `LAYOUT=fs`, or for mbox with [`MBOX_FILE`].
@@ -199,6 +218,7 @@ impl Release {
 
     pub fn mailbox(&mut self, mailbox: &Mailbox) -> Result<MailboxWriter<'_>> {
         self.last_uid_validity = self.last_uid_validity.max(mailbox.uid_validity.get());
+        let mailbox = &Mailbox { name: self.escape.stored(&mailbox.name), ..mailbox.clone() };
         let fs = Arc::clone(&self.fs);
         let root = &self.root;
         let now_unix_s = self.now_unix_s;
@@ -249,13 +269,14 @@ impl Release {
 
     /// Completes the store and makes it durable.
     pub fn finish(self, subscriptions: &[MailboxName]) -> Result<()> {
-        let Self { fs, root, last_uid_validity, messages, .. } = self;
+        let Self { fs, root, last_uid_validity, messages, escape, .. } = self;
         let is_mbox = matches!(messages, Messages::Mboxes { .. });
         if let Messages::Together(storage) = messages {
             storage.finish()?;
         }
 
-        write_subscriptions(&*fs, &root, "/", subscriptions)?;
+        let subscriptions: Vec<_> = subscriptions.iter().map(|name| escape.stored(name)).collect();
+        write_subscriptions(&*fs, &root, "/", &subscriptions)?;
         if is_mbox {
             // Every file without a leading dot would be a mailbox.
             fs.rename(&root.join("subscriptions"), &root.join(".subscriptions"))?;

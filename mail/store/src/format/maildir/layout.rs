@@ -16,7 +16,7 @@ use nfs_compat::{DirEntry, EntryKind, ErrorKind, Fs, Result, publish};
 use super::NameEscape;
 
 /// The file in each mailbox directory that holds the mailbox id as 32 hex digits.
-pub(in crate::format) const ID_FILE: &str = "roost-mailbox";
+pub const ID_FILE: &str = "roost-mailbox";
 /// Roost's state directory. It looks like a mailbox if the home is itself a Maildir, but is never treated as
 /// one.
 const STATE_DIRECTORY: &str = ".roost";

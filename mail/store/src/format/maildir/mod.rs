@@ -49,7 +49,7 @@ mod repair;
 mod saved_times;
 
 pub use filename::{arrival_order, base_epoch, named_size, named_wire_size};
-pub use layout::{Tree, edited_acl_file, linked_inbox, path as directory_of};
+pub use layout::{ID_FILE, Tree, edited_acl_file, linked_inbox, path as directory_of};
 pub use lists::UidlistLine;
 pub use name_escape::NameEscape;
 pub use saved_times::{DirectoryTimes, RootTime};

@@ -28,6 +28,9 @@ impl Account {
         let mut home = Home::recognise(fs, &self.location.home)?;
         let state = self.home_state(&home)?;
         let is_new = state == HomeState::New;
+        if state == HomeState::Used {
+            self.check_other_server(&home)?;
+        }
         let entry = self.checked_entry(&home, state)?;
         if is_new && entry.record.is_handed_back() && !self.may_adopt.load(Ordering::Acquire) {
             return Err(AccountError::NotAdopted);

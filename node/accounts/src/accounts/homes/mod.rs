@@ -13,6 +13,7 @@ pub mod loads;
 pub(super) mod location;
 pub mod notes;
 pub mod old_notes;
+pub mod other_server;
 pub mod owners;
 mod placement;
 pub(super) mod presence;

@@ -18,8 +18,8 @@ use store::dovecot::{Location, StoreKind};
 use super::files::names;
 
 const LIST_INDEX: &str = "dovecot.list.index";
-const INDEXES: [&str; 3] = ["dovecot.index", "dovecot.map.index", LIST_INDEX];
-const INDEX_ENDINGS: [&str; 5] = ["", ".backup", ".cache", ".log", ".log.2"];
+pub(super) const INDEXES: [&str; 3] = ["dovecot.index", "dovecot.map.index", LIST_INDEX];
+pub(super) const INDEX_ENDINGS: [&str; 5] = ["", ".backup", ".cache", ".log", ".log.2"];
 const LISTS: [&str; 4] = ["dovecot-uidlist", "dovecot-keywords", "subscriptions", "maildirsize"];
 const MESSAGE_DIRECTORIES: [&str; 3] = ["cur", "new", "tmp"];
 /// Deeper than any mailbox name. It ends a cycle of links.
@@ -150,7 +150,7 @@ fn is_same_directory(fs: &dyn Fs, one: &Path, other: &Path) -> Result<bool> {
     Ok(identity(one)? == identity(other)?)
 }
 
-fn with_ending(path: &Path, ending: &str) -> PathBuf {
+pub(super) fn with_ending(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(ending);
     name.into()

@@ -12,6 +12,7 @@ pub mod aside;
 mod plan;
 pub mod queue;
 mod rescue;
+pub mod retake;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -223,7 +224,11 @@ impl Removal<'_> {
             Some(plan) if found != Found::Foreign => plan,
             Some(_) | None => {
                 // At a site that has not adopted the store, it is still the other server's.
-                let is_other_servers = found == Found::Unopened && self.is_hand_back();
+                let is_other_servers =
+                    found == Found::Unopened && (self.is_hand_back() || self.entry.record.is_handed_back());
+                if found == Found::Journal && self.is_hand_back() {
+                    self.account.check_other_server(&self.account.home_for_removal()?)?;
+                }
                 if is_other_servers || (found != Found::Journal && self.leaves_home_alone()?) {
                     found = Found::Foreign;
                 }
@@ -371,6 +376,8 @@ impl Removal<'_> {
     fn finish(&self, mut plan: RemovalPlan) -> Result<Removed, AccountError> {
         let account = self.account;
         if self.is_hand_back() {
+            account.spare_handover(&self.entry.record, &mut plan.paths)?;
+            plan.prepare(&*account.fs)?;
             // The next adoption must keep the UIDVALIDITY that clients know.
             plan.uid_validity = 0;
             if plan.disposal == Disposal::Destroy {

@@ -39,7 +39,7 @@ pub(super) struct RemovalPlan {
     pub(super) disposal: Disposal,
     pub(super) uid_validity: u32,
     pub(super) objects: Vec<String>,
-    paths: Vec<PathBuf>,
+    pub(super) paths: Vec<PathBuf>,
     /// The name of the bin beside each path.
     bin: String,
     /// The places that the account may have claimed. Empty directories among them are removed.

@@ -1,11 +1,17 @@
 //! Keeps clients away from an account while its mail is exported to another server, or copied back from there.
 
+use std::sync::Arc;
+
 use auth::UserRecord;
+use catalog::AccountRef;
 use model::AccountId;
 use model::user::account_id;
 
+use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::services::Services;
+
+const MOVING: &str = "the account is moving to another server";
 
 /// Logins and deliveries are deferred at this node until this is dropped.
 pub struct InTransit<'a> {
@@ -29,11 +35,42 @@ impl Services {
         let transit = InTransit { services: self, account: id };
 
         let account = self.unopened(user).await?;
-        self.sessions.kick(&account.user, "the account is moving to another server");
-        let registry = std::sync::Arc::clone(&self.registry);
+        self.sessions.kick(&account.user, MOVING);
+        let registry = Arc::clone(&self.registry);
         // The account would stay closed if this were cancelled.
         tokio::spawn(async move { registry.retire(&account, std::future::ready(())).await }).await??;
         Ok(transit)
+    }
+
+    /// Ends the user's sessions, and runs blocking work while the account cannot be opened.
+    pub async fn while_closed<T: Send + 'static>(
+        &self,
+        user: &UserRecord,
+        work: impl FnOnce(&Account) -> Result<T, AccountError> + Send + 'static,
+    ) -> Result<T, AccountError> {
+        let account = self.handle_of(user)?;
+        self.sessions.kick(&account.user, MOVING);
+
+        let registry = Arc::clone(&self.registry);
+        let threads = Arc::clone(&self.threads);
+        // The account would stay closed if this were cancelled.
+        let done = tokio::spawn(async move {
+            let _one = registry.changing.lock().await;
+            let closed = Arc::clone(&account);
+            registry.retire(&account, threads.run_to_completion(move || work(&closed))).await??
+        });
+        done.await?
+    }
+
+    /// The account's handle, even if a pending deletion cannot be carried out.
+    pub fn handle_of(&self, user: &UserRecord) -> Result<Arc<Account>, AccountError> {
+        self.registry.get(&user.account, user.user.as_str(), self.homes.location(user)?)
+    }
+
+    /// Whether mail for this generation has to wait, because it would take UIDs that another server has given out.
+    pub(super) fn awaits_adoption(&self, account: &AccountRef) -> bool {
+        let record = self.directory.catalog.read().entry(&account.key).record;
+        record.is_handed_back() || self.check_not_in_transit(record.id()).is_err()
     }
 
     pub(in crate::services) fn check_not_in_transit(&self, account: AccountId) -> Result<(), AccountError> {

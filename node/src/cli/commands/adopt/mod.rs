@@ -1,5 +1,6 @@
 //! `roost adopt` takes over another server's store before the first login.
 
+mod again;
 pub(crate) mod prepare;
 
 use std::path::{Path, PathBuf};
@@ -20,14 +21,19 @@ use store::location::ConfiguredLocation;
 use store::paths::Home;
 
 use super::dsync;
+use super::hand_back::on_files;
 use crate::accounts::Account;
 use crate::accounts::homes::AccountLocation;
+use crate::accounts::homes::other_server::evidence::{DovecotsUse, Evidence};
 use crate::admin::AdminError;
 use crate::cli::Globals;
 use crate::cli::exit::{Exit, print_line};
 use crate::cli::output::Context;
 use crate::cli::paths::{absolute_argument, normalize};
+use crate::cli::per_user::UserOutcome;
+use crate::cli::select_users::{UserPosition, UserSelector};
 use crate::cli::table::table;
+use crate::cli::target::CommandTarget;
 use crate::time;
 
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
@@ -38,10 +44,13 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 /// This command adopts it now and reports what it contains. The old store is not changed unless `mail.purge_adopted` is
 /// set. An mbox is copied into the account, as with `roost dsync sync`. So is the store of a user who was handed
 /// back, if it is outside the home, and the mail that an account lacks, if its user went back without that.
+///
+/// Without PATH, the command takes the store at the user's location. If Dovecot has served that since Roost did, the old
+/// journal is set aside, the store is adopted as it is now, and the mail that only Roost has is added.
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArgs {
     /// Path of a Maildir, an mdbox or sdbox directory, an mbox file, or a directory of mbox files
-    #[arg(required_unless_present = "prepare", conflicts_with = "prepare")]
+    #[arg(conflicts_with = "prepare")]
     path: Option<PathBuf>,
     #[arg(long, required_unless_present = "all")]
     user: Option<String>,
@@ -51,8 +60,8 @@ pub(crate) struct AdoptArgs {
     /// Only read and hash the user's messages, so that the adoption need not; works while the other server runs
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) prepare: bool,
-    /// Prepare all users
-    #[arg(short = 'A', long, requires = "prepare", conflicts_with_all = ["user", "path"])]
+    /// Adopt or prepare all users
+    #[arg(short = 'A', long, conflicts_with_all = ["user", "path"])]
     all: bool,
     /// The MiB that a preparation reads in a second, at most; each message counts as 32 KiB or more
     #[arg(long, value_name = "MIB", default_value = "32", conflicts_with = "path")]
@@ -60,7 +69,24 @@ pub(crate) struct AdoptArgs {
 }
 
 impl AdoptArgs {
-    /// Empty only for a preparation.
+    fn selector(&self) -> &UserSelector {
+        if self.all { const { &UserSelector::ALL } } else { const { &UserSelector::NONE } }
+    }
+
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::Chosen {
+            selector: self.selector(),
+            words: self.user.as_slice(),
+            place: UserPosition::First,
+        }
+    }
+
+    /// Whether the command can do without a node.
+    pub(crate) fn is_preview_of_path(&self) -> bool {
+        self.dry_run && self.path.is_some()
+    }
+
+    /// Empty with `--all`.
     pub(crate) fn user(&self) -> &str {
         self.user.as_deref().unwrap_or_default()
     }
@@ -72,8 +98,9 @@ impl AdoptArgs {
     /// The arguments to send to the node. The path is made absolute, because the node has a different working
     /// directory.
     pub(crate) fn to_arguments(&self) -> Result<Vec<String>, AdminError> {
-        let mut words =
-            vec!["adopt".to_owned(), format!("--user={}", self.user()), absolute_argument(self.path())?];
+        let whom = if self.all { "--all".to_owned() } else { format!("--user={}", self.user()) };
+        let mut words = vec!["adopt".to_owned(), whom];
+        words.extend(self.path.as_deref().map(absolute_argument).transpose()?);
         if self.dry_run {
             words.push("--dry-run".to_owned());
         }
@@ -82,6 +109,10 @@ impl AdoptArgs {
 }
 
 pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, AdminError> {
+    if args.path.is_none() {
+        return again::run(context, args).await;
+    }
+
     let services = &context.running.services;
     let record = context.find_user(args.user()).await?;
     let place = services.homes.location(&record).map_err(|error| AdminError::usage(error.to_string()))?;
@@ -103,6 +134,11 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
     let is_handed_back = services.directory.catalog.read().entry(&record.account).record.is_handed_back();
     if is_handed_back && !is_in_place && !args.dry_run {
         return take_back(context, args, &record).await;
+    }
+
+    if is_served && is_in_place && !args.dry_run && is_refused(context, &record).await? {
+        let UserOutcome { text, value, exit } = again::adopt(context, &record).await?;
+        return Ok(context.respond(text, value).await?.and(exit));
     }
 
     let _permitted = if args.dry_run || (kind.is_some() && !is_in_place) {
@@ -138,6 +174,14 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
 
     let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
     context.respond(text, value).await
+}
+
+/// Whether Dovecot has taken the store over. An account that is still open only gets the new mail, if it can.
+async fn is_refused(context: &Context, record: &UserRecord) -> Result<bool, AdminError> {
+    let Some(DovecotsUse::TakenOver(why)) = again::dovecots_use(context, record).await? else {
+        return Ok(false);
+    };
+    Ok(why != Evidence::Messages || context.open(record).await.is_err())
 }
 
 /// Copies the store of a user who was handed back. New mail would take UIDs that the store has, so clients wait.
@@ -185,6 +229,8 @@ async fn copy_again(
 async fn permit(context: &Context, record: &UserRecord) -> Result<Arc<Account>, AdminError> {
     let account = context.running.services.unopened(record).await;
     let account = account.map_err(|why| AdminError::try_again(why).for_user(record.user.as_str()))?;
+    // A hand-back may have been interrupted before its export was in place.
+    on_files(context, &account, |account| Ok(account.install_handover()?)).await?;
     account.may_adopt.store(true, Ordering::Release);
     Ok(account)
 }

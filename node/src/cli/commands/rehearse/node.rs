@@ -124,6 +124,16 @@ impl RehearsalNode {
         }
     }
 
+    /// The `state` that `roost adopt --dry-run` reports.
+    pub(super) fn adoption_state(&self, user: &str) -> Result<String, AdminError> {
+        let arguments = ["--json", "adopt", "--dry-run", &format!("--user={user}")].map(str::to_owned);
+        let mut text = Vec::new();
+        client::send(&self.scratch.admin_socket(), arguments.into(), CommandInput::Empty, &mut text)?;
+
+        let reply: serde_json::Value = serde_json::from_slice(&text).map_err(io::Error::other)?;
+        Ok(reply["state"].as_str().unwrap_or_default().to_owned())
+    }
+
     pub(super) fn deliver_by_command(&self, user: &str) -> io::Result<Delivery> {
         let mut command = self.roost("deliver")?;
         let mut child = command.args(["-d", user]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

@@ -19,6 +19,8 @@ use crate::time;
 
 /// How long the subscriptions of a user who has shared mailboxes may take to reach the others.
 const SUBSCRIPTIONS_WAIT: Duration = Duration::from_secs(3);
+const TAKEN_OVER: &str = "logins and mail would be deferred until `roost adopt -A`, because Dovecot has served the \
+                          store since Roost did";
 
 pub(super) struct Stage {
     config: Config,
@@ -145,7 +147,11 @@ impl Stage {
         if let Ok(Some(user)) = &found
             && DiskFs::new().exists(&Home::journal_in(&user.home)).unwrap_or(false)
         {
-            return Ok(Trial::Decided(Verdict::Moved));
+            match node.adoption_state(name).as_deref() {
+                Ok("taken_over") => return only(TAKEN_OVER.to_owned()),
+                Ok("shared" | "new") => {}
+                Ok(_) | Err(_) => return Ok(Trial::Decided(Verdict::Moved)),
+            }
         }
 
         let (user, before) = match (found, known) {

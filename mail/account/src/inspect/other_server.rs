@@ -3,7 +3,7 @@
 //! Invariant: what other programs may do to a Maildir is no sign of that, and neither is anything that Roost has
 //! changed since the adoption.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -99,8 +99,6 @@ impl<'a> Comparison<'a> {
         for (_, view, theirs) in self.pairs() {
             for theirs in theirs.iter().flat_map(|theirs| &theirs.messages) {
                 let Some(ours) = view.by_uid(theirs.uid) else { continue };
-                let is_alike =
-                    ours.internal_date == theirs.internal_date && theirs.wire_size == Some(ours.wire_size);
 
                 if self.lies_in_store(&ours) && ours.entry.is_imported() {
                     let place =
@@ -108,19 +106,18 @@ impl<'a> Comparison<'a> {
                     if place != Some((Arc::clone(&theirs.extent.file), theirs.extent.offset)) {
                         has_moved.get_or_insert((view, ours));
                     }
-                } else if is_alike && !ours.entry.is_imported() && base_of(theirs) != &*ours.base {
-                    // Another program may have delivered a twin, and listed it under this UID.
-                    if !self.account.has_maildir() || self.read(view, &ours).is_ok_and(|body| body.is_none())
-                    {
-                        return true;
-                    }
+                } else if !ours.entry.is_imported()
+                    && base_of(theirs) != &*ours.base
+                    && theirs.guid.as_deref() == Some(&ours.message.to_string())
+                {
+                    return true;
                 }
             }
         }
         has_moved.is_some_and(|(view, ours)| self.read(view, &ours).is_ok_and(|body| body.is_none()))
     }
 
-    /// Whether a store that only Dovecot writes has gained or lost mail. `copied` gives the first UID of a
+    /// Whether a store that only Dovecot writes has gained or lost mail, or has other flags. `copied` gives the first UID of a
     /// UIDVALIDITY that `roost adopt` has not copied.
     pub fn has_other_mail(&self, copied: impl Fn(u32) -> u32) -> bool {
         let OfflineAccount { snapshot, facts, .. } = self.account;
@@ -135,16 +132,20 @@ impl<'a> Comparison<'a> {
         };
 
         self.store.mailboxes.iter().any(has_gained)
-            || self.pairs().any(|(_, view, theirs)| theirs.is_some_and(|theirs| self.has_lost(view, theirs)))
+            || self
+                .pairs()
+                .any(|(_, view, theirs)| theirs.is_some_and(|theirs| self.has_changed(view, theirs)))
     }
 
-    fn has_lost(&self, view: &MailboxView, theirs: &LegacyMailbox) -> bool {
-        let damaged = theirs.damaged.iter().map(|damaged| damaged.uid);
-        let listed: HashSet<Uid> = theirs.messages.iter().map(|message| message.uid).chain(damaged).collect();
-        theirs.is_whole
-            && view.scan().any(|ours| {
-                ours.uid.get() < theirs.uid_next && !listed.contains(&ours.uid) && self.lies_in_store(&ours)
-            })
+    fn has_changed(&self, view: &MailboxView, theirs: &LegacyMailbox) -> bool {
+        let listed: HashMap<Uid, _> = theirs.messages.iter().map(|it| (it.uid, it.flags)).collect();
+        let damaged: HashSet<Uid> = theirs.damaged.iter().map(|damaged| damaged.uid).collect();
+        let differs = |ours: MessageView| match listed.get(&ours.uid) {
+            // A change by Roost would have raised the mod-sequence far above Dovecot's.
+            Some(flags) => *flags != ours.flags && ours.modseq.0 <= theirs.highest_modseq,
+            None => ours.uid.get() < theirs.uid_next && !damaged.contains(&ours.uid),
+        };
+        theirs.is_whole && view.scan().filter(|ours| self.lies_in_store(ours)).any(differs)
     }
 
     /// Whether a Maildir lists a UID that the account has not reached.

@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use super::fixture::Installation;
+use crate::backup::fixture::shell;
 use crate::fixtures::node::{ADA, GRACE, eventually};
 use crate::user_databases::deliver;
 
@@ -40,8 +41,10 @@ fn work(site: &Installation, subject: &str, folder: &str) {
     ] {
         client.request(command);
     }
+    let script = format!("# {subject}\r\nkeep;\r\n");
     site.manage_scripts(&format!(
-        "PUTSCRIPT \"main\" \"keep; /* {subject} */\"\r\nPUTSCRIPT \"{subject}\" \"keep;\"\r\nSETACTIVE \"{subject}\""
+        "PUTSCRIPT \"main\" {{{}+}}\r\n{script}\r\nPUTSCRIPT \"{subject}\" \"keep;\"\r\nSETACTIVE \"{subject}\"",
+        script.len()
     ));
 }
 
@@ -88,9 +91,11 @@ fn a_maildir_is_handed_back_with_its_lists_apart_and_adopted_again() {
 #[test]
 #[ignore = "soak: the gate hands one installation back"]
 fn stores_inside_and_around_the_home_are_handed_back() {
-    for location in [MAILDIR, MDBOX, "sdbox:~/sdbox", "maildir:~", "mdbox:~"] {
+    for location in [MAILDIR, MDBOX, "sdbox:~/sdbox", "mdbox:~"] {
         check_hand_back(location, "");
     }
+    // Dovecot would list `.dovecot.sieve` as a folder.
+    check_hand_back("maildir:~", "plugin {\n  sieve = file:~/sieve;active=~/active.sieve\n}\n");
     check_hand_back("maildir:@DIR@/vmail/%d/%n", "mail_home = @DIR@/vmail/%d/%n/home\n");
 }
 
@@ -188,9 +193,14 @@ fn dovecots_deliveries_to_a_maildir_and_its_looks_at_an_mdbox_defer_nobody() {
         site.view();
         if location == MAILDIR {
             assert!(site.deliver(ADA, "beside").starts_with("250"));
+            assert!(site.rehearse(&[ADA]).stdout.contains(" of 1 users"));
         }
 
+        // A copy of the tree changes these times too.
+        shell(&site.node, "find vmail -name '*.index.log' -exec touch {} +");
+
         switch_again(&mut site);
+        site.session().request("SELECT INBOX");
         assert_eq!(site.node.inbox_subjects(ADA), subjects);
     }
 }
@@ -214,4 +224,25 @@ fn a_maildir_keeps_its_files_and_all_that_roost_does_not_serve() {
     assert_eq!(inodes(), before);
     assert!(store.join(".a..b/cur/1:2,").exists() && store.with_file_name("sieve/panel.sieve.old").exists());
     assert!(!store.with_file_name(".roost").exists() && !store.join("..roost-hand-back").exists());
+}
+
+#[test]
+#[ignore = "soak: the gate goes back in two ways"]
+fn each_change_to_an_old_mdbox_defers_its_user() {
+    for commands in [
+        &["SELECT Old", "STORE 1 FLAGS (\\Answered)"][..],
+        &["SELECT Old", "STORE 1 FLAGS (\\Deleted)", "EXPUNGE"],
+        &["APPEND Old {6+}\r\na: b\r\n"],
+        &["DELETE Old"],
+    ] {
+        let Some(mut site) = switched(MDBOX, "") else { return };
+        go_back(&mut site);
+        let mut client = site.session();
+        for command in commands.iter().chain(&["LOGOUT"]) {
+            client.request(command);
+        }
+
+        switch_again(&mut site);
+        assert_eq!(deliver(&site.node, ADA, "early"), 451, "{commands:?}");
+    }
 }

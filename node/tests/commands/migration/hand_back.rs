@@ -164,16 +164,18 @@ fn any_node_hands_back_and_adopts_the_users_of_all() {
 
 #[test]
 fn a_repeat_finishes_a_hand_back_that_was_killed() {
-    // The note is saved, the old files have moved, and the export has moved.
-    for (directory, sync) in [("", 1), ("Maildir", 2), ("Maildir", 3)] {
+    // During the export, before and after the old files have moved, and while the script is installed.
+    let sieve = format!("{HOME}/sieve");
+    for (directory, sync) in [(HOME, 1), ("mail/.roost/removals", 1), ("mail/.roost/aside", 1), (&sieve, 2)] {
         let Some(mut node) = is_possible().then(Node::start) else { return };
         fill(&node);
+        node.roost_with(&["sieve", "put", ADA, "main", "--activate"], b"keep;").ok();
+        shell(&node, &format!("mkdir -p -m 777 {sieve} mail/.roost/removals mail/.roost/aside"));
         let before = account(&node.imap());
         node.stop();
         node.start_again();
 
-        let watched: std::path::PathBuf = node.path(HOME).join(directory).components().collect();
-        let traced = Traced::kill_at_sync(&node, &watched, sync);
+        let traced = Traced::kill_at_sync(&node, &node.path(directory), sync);
         assert_ne!(node.roost(ALL_IN_PLACE).code, 0, "{directory} {sync}");
         traced.finish(true);
         node.kill();
@@ -182,5 +184,60 @@ fn a_repeat_finishes_a_hand_back_that_was_killed() {
         node.roost(ALL_IN_PLACE).ok();
         node.roost(&["adopt", "-A"]).ok();
         assert_eq!(account(&node.imap()), before, "{directory} {sync}");
+        assert_eq!(node.roost(&["sieve", "get", ADA, "main"]).ok(), "keep;");
+    }
+}
+
+#[test]
+fn sites_that_each_hand_a_user_back_while_cut_off_both_keep_their_store() {
+    let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
+    a.deliver_to(ADA, "before");
+    eventually("it is replicated", || (b.inbox_count(ADA) == 1).then_some(()));
+
+    b.stop();
+    a.roost(&["release", ADA, "--hand-back"]).ok();
+    a.stop();
+    b.start_again();
+    eventually("the hand-back", || (b.roost(&["release", ADA, "--hand-back"]).code == 0).then_some(()));
+
+    a.start_again();
+    eventually("the other site's hand-back", || a.log().contains("account handed back").then_some(()));
+    for (site, store) in [(&a, "Maildir"), (&b, "mdbox")] {
+        assert_eq!(shell(site, &format!("grep -rl 'Subject: before' {HOME}/{store} | wc -l")).trim(), "1");
+    }
+}
+
+#[test]
+fn two_sites_whose_stores_were_replaced_by_exports_adopt_them_and_keep_a_hold() {
+    let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
+    a.deliver_to(ADA, "before");
+    a.roost(&["hold", "set", ADA, "--reason=x"]).ok();
+    a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
+    let before = account(&a.imap());
+
+    for (site, store) in [(&mut a, "Maildir"), (&mut b, "mdbox")] {
+        site.roost(&[
+            "release",
+            ADA,
+            "--to",
+            &store.to_lowercase(),
+            site.path("run/export").to_str().unwrap(),
+        ])
+        .ok();
+        site.stop();
+        shell(site, &format!("rm -r {HOME}/{store} && mv run/export {HOME}/{store}"));
+    }
+    a.start_again();
+    b.start_again();
+    a.wait_for_peers(true);
+
+    for site in [&a, &b] {
+        assert!(site.deliver_to(ADA, "early").starts_with('4'));
+        assert_eq!(site.roost(&["adopt", "--user", ADA, "--json"]).json()["served_before"], false);
+    }
+    b.roost(&["dsync", "sync", ADA, "--with", "a"]).ok();
+    for site in [&a, &b] {
+        assert_eq!(account(&site.imap()), before);
+        site.roost(&["release", ADA, "--hand-back"]).fails(77);
     }
 }

@@ -394,7 +394,7 @@ impl Removal<'_> {
         if let Err(error) = nfs_compat::probe::remove_all(&*account.shared.fs, &self.workspace()) {
             tracing::warn!(user = account.user, %error, "cannot remove the notes of a finished deletion");
         }
-        let what = if self.is_hand_back() { "handed back" } else { "deleted" };
+        let what = if self.entry.record.follows_hand_back() { "handed back" } else { "deleted" };
         tracing::info!(target: AUDIT, user = account.user, account = %account.id, "account {what}");
         Ok(if plan.disposal == Disposal::KeepAside {
             Removed::SetAside

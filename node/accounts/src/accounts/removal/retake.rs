@@ -77,6 +77,8 @@ impl Account {
         let ours = self.read_journal()?.ok_or(AccountError::NotOpen)?;
         let comparison = Comparison::new(&ours, &theirs, &*self.fs, &home)?;
 
+        // It would otherwise pass for the export of this hand-back.
+        self.discard_handover()?;
         let workspace = store::paths::removals(directory.root()).join(format!("{}-retaken", self.id));
         let transfer = Transfer::begin(&*self.shared.fs, &workspace, self.id)?;
         let own = comparison.own_messages();

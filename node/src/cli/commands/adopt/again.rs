@@ -7,6 +7,8 @@ use account::api::import::ImportChanges;
 use account::handle::AccountHandle;
 use auth::UserRecord;
 use futures::FutureExt as _;
+use model::AccountId;
+use parking_lot::Mutex;
 use serde_json::json;
 use store::paths::Home;
 
@@ -25,15 +27,26 @@ const TRANSFER_WAIT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, AdminError> {
     let chosen = with_handed_back(context, args.selector(), args.user.as_slice()).await?.only_current();
+    let awaiting_mail = &Mutex::new(Vec::new());
     let step = |record: UserRecord| {
         async move {
-            let outcome =
-                if args.dry_run { preview(context, &record).await } else { adopt(context, &record).await };
-            outcome.map(Some)
+            if args.dry_run {
+                return preview(context, &record).await.map(Some);
+            }
+            adopt(context, &record, awaiting_mail).await.map(Some)
         }
         .boxed()
     };
-    report_each_user(context, chosen, Some("adopt"), &step).await
+    let exit = report_each_user(context, chosen, Some("adopt"), &step).await?;
+
+    let awaiting_mail = std::mem::take(&mut *awaiting_mail.lock());
+    for account in awaiting_mail {
+        let is_added = context.running.services.wait_for_transfers(account, TRANSFER_WAIT).await;
+        if !is_added.map_err(AdminError::try_again)? {
+            return Err(AdminError::try_again("the mail that only Roost had is still being added"));
+        }
+    }
+    Ok(exit)
 }
 
 /// `None` if the home has no journal.
@@ -62,7 +75,12 @@ async fn preview(context: &Context, record: &UserRecord) -> Result<UserOutcome, 
     Ok(UserOutcome { text: format!("{}: {text}\n", record.user), value, exit: Exit::Ok })
 }
 
-pub(super) async fn adopt(context: &Context, record: &UserRecord) -> Result<UserOutcome, AdminError> {
+/// Adds the account to `awaiting_mail` if mail is on its way to it.
+async fn adopt(
+    context: &Context,
+    record: &UserRecord,
+    awaiting_mail: &Mutex<Vec<AccountId>>,
+) -> Result<UserOutcome, AdminError> {
     let services = &context.running.services;
     let user = &record.user;
     let found = dovecots_use(context, record).await?;
@@ -98,8 +116,8 @@ pub(super) async fn adopt(context: &Context, record: &UserRecord) -> Result<User
         exit: Exit::Ok,
     };
     if let Some(retaken) = retaken {
-        let is_complete = services.wait_for_transfers(account.id, TRANSFER_WAIT).await;
-        describe(&mut outcome, user.as_str(), &retaken, is_complete.map_err(AdminError::try_again)?);
+        awaiting_mail.lock().push(account.id);
+        describe(&mut outcome, user.as_str(), &retaken);
     }
     Ok(outcome)
 }
@@ -119,11 +137,10 @@ async fn retake(context: &Context, record: &UserRecord) -> Result<Option<Retaken
     Ok(retaken)
 }
 
-fn describe(outcome: &mut UserOutcome, user: &str, retaken: &Retaken, is_complete: bool) {
+fn describe(outcome: &mut UserOutcome, user: &str, retaken: &Retaken) {
     let Retaken { aside, rescued, missing, .. } = retaken;
     if *rescued > 0 {
-        let verb = if is_complete { "were" } else { "are being" };
-        outcome.text += &format!("{user}: {rescued} messages that only Roost had {verb} added\n");
+        outcome.text += &format!("{user}: adding {rescued} messages that only Roost had\n");
     }
     if *missing > 0 {
         outcome.text += &format!(

@@ -30,7 +30,6 @@ use crate::cli::Globals;
 use crate::cli::exit::{Exit, print_line};
 use crate::cli::output::Context;
 use crate::cli::paths::{absolute_argument, normalize};
-use crate::cli::per_user::UserOutcome;
 use crate::cli::select_users::{UserPosition, UserSelector};
 use crate::cli::table::table;
 use crate::cli::target::CommandTarget;
@@ -137,8 +136,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
     }
 
     if is_served && is_in_place && !args.dry_run && is_refused(context, &record).await? {
-        let UserOutcome { text, value, exit } = again::adopt(context, &record).await?;
-        return Ok(context.respond(text, value).await?.and(exit));
+        return again::run(context, args).await;
     }
 
     let _permitted = if args.dry_run || (kind.is_some() && !is_in_place) {

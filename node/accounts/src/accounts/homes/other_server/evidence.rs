@@ -38,7 +38,7 @@ const SCRIPT_BYTES_MAX: u64 = 16 << 20;
 pub enum Evidence {
     #[error("other files have taken the place of its messages")]
     Replaced,
-    #[error("messages were added or removed there")]
+    #[error("messages were added, removed or flagged there")]
     Messages,
     #[error("folders were renamed, deleted or unsubscribed there")]
     Folders,

@@ -37,6 +37,7 @@ use crate::time;
 const NOTE: &str = "roost-hand-back";
 /// No server takes a name with two dots for a folder.
 const STAGING: &str = "..roost-hand-back";
+const PROBE: &str = "..roost-probe";
 const STORE: &str = "store";
 /// Name prefixes of the files in which either server describes the mailboxes.
 const METADATA: [&str; 11] = [
@@ -167,8 +168,8 @@ impl Account {
             // One that lies in a store which does not exist yet is created with it.
             if !place.starts_with(&handover.root) || fs.exists(&handover.root)? {
                 fs.create_dir_all(&place)?;
-                publish(fs, &place, STAGING, b"")?;
-                fs.unlink(&place.join(STAGING))?;
+                publish(fs, &place, PROBE, b"")?;
+                fs.unlink(&place.join(PROBE))?;
             }
         }
         Ok(handover)

@@ -58,6 +58,8 @@ pub enum AccountError {
     OtherServer { user: String, why: Evidence },
     #[error("the account cannot be handed back in place, because {0}: use --to and a directory")]
     NotInPlace(String),
+    #[error("the account has not moved to the home of its new name yet: run `roost account relocate`")]
+    AwaitsRelocation,
     #[error("the account is on its way to or from another server: try again later")]
     InTransit,
     #[error("the account was closed")]

@@ -191,7 +191,7 @@ async fn try_hand_back(
     let record = &user.record;
     let running = &context.running;
     let account = context.open(record).await?.account;
-    if running.replicator.replicates(&account.user) {
+    if account.is_replicated() {
         let until = time::now() + AGREEMENT_WAIT;
         let agreed = running.replicator.agree(&account.replica(), &VersionVector::default(), until).await;
         if agreed == Agreement::Incomplete {

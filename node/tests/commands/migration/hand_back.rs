@@ -241,3 +241,15 @@ fn two_sites_whose_stores_were_replaced_by_exports_adopt_them_and_keep_a_hold() 
         site.roost(&["release", ADA, "--hand-back"]).fails(77);
     }
 }
+
+#[test]
+fn a_renamed_user_is_handed_back_in_the_home_of_the_new_name() {
+    let node = Node::start();
+    fill(&node);
+    node.set_users("lovelace@example.org:{PLAIN}secret::::::\n");
+    node.roost(&["account", "rename", ADA, "lovelace@example.org"]).ok();
+
+    eventually("the hand-back", || (node.roost(ALL_IN_PLACE).code == 0).then_some(()));
+    let found = shell(&node, "grep -rl 'Subject: before' mail/example.org");
+    assert!(found.starts_with("mail/example.org/lovelace/Maildir/"), "{found}");
+}

@@ -100,6 +100,12 @@ impl Staging {
 impl Account {
     /// Begins a hand-back in place.
     pub fn stage(&self) -> std::result::Result<Staging, AccountError> {
+        // Dovecot would look in the new name's home.
+        let entry = self.shared.directory.catalog.read().entry(&self.key);
+        if entry.is_rename_pending() || self.shared.directory.due_home(&entry).is_some() {
+            return Err(AccountError::AwaitsRelocation);
+        }
+
         let fs = &*self.fs;
         let home = Home::recognise(fs, self.home())?;
         let refuse = |why: &str| AccountError::NotInPlace(why.to_owned());

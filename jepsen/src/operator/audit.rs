@@ -15,7 +15,7 @@ use testkit::wait;
 
 use super::clients::{identify, is_refusal};
 use super::journal::Journal;
-use super::model::{Account, MessageId, Model};
+use super::model::{Account, Fate, MessageId, Model};
 use super::run::{IDLE_USER, Run};
 use super::site::{PATIENCE, SITE_NAMES, SITES, Site, SiteId, create_empty, other};
 
@@ -155,7 +155,7 @@ impl Run {
 
         let mut exports = BTreeMap::new();
         for user in users {
-            let is_held = people.iter().any(|person| person.is_held && person.address() == user);
+            let is_held = people.iter().any(|person| person.is_protected() && person.address() == user);
             let messages = export(site, &user).context(if is_held { "held" } else { "lost" })?;
             exports.insert(user, messages);
         }
@@ -176,7 +176,8 @@ impl Run {
 
             let model = self.model();
             for (id, message) in model.messages.iter().enumerate() {
-                if message.owner == person.id && message.must_be_readable() && !found.contains(&id) {
+                let is_due = message.must_be_readable() && message.fate == Fate::Untouched;
+                if message.owner == person.id && is_due && !found.contains(&id) {
                     return Ok(Finding::Unsettled(lost(model.describe(id))));
                 }
             }
@@ -273,7 +274,8 @@ fn check_privacy(model: &Model, site: SiteId, exports: &Exports) -> Result<()> {
 
 fn check_verdict(model: &Model, site: SiteId, exports: &[Exports]) -> Result<()> {
     for (id, message) in model.messages.iter().enumerate() {
-        if message.must_be_readable() && exports[other(site)].contains(id) {
+        let is_due = message.must_be_readable() && message.fate != Fate::SurvivedLocally;
+        if is_due && exports[other(site)].contains(id) {
             let name = SITE_NAMES[site];
             ensure!(
                 exports[site].contains(id),
@@ -285,17 +287,18 @@ fn check_verdict(model: &Model, site: SiteId, exports: &[Exports]) -> Result<()>
     Ok(())
 }
 
-/// Mail that outlives a deletion may be in any listed account: a kept one, or the next one of the name.
 fn find_missing(model: &Model, site: SiteId, exports: &Exports) -> Option<String> {
     for (id, message) in model.messages.iter().enumerate() {
         let owner = &model.people[message.owner];
-        let is_found = match owner.account {
-            Account::Live => exports.0[&owner.address()].contains(&id),
-            Account::Deleting | Account::Deleted => exports.contains(id),
+        let is_found = match message.fate {
+            Fate::Untouched if owner.account == Account::Live => exports.0[&owner.address()].contains(&id),
+            Fate::SurvivedLocally if message.site != site => true,
+            Fate::Untouched | Fate::Deleted | Fate::Survived | Fate::SurvivedLocally => exports.contains(id),
         };
 
-        if !is_found && (message.is_held || message.must_be_readable()) {
-            let check = if message.is_held { "held" } else { "lost" };
+        let is_held = message.is_held || message.is_retained;
+        if !is_found && (is_held || message.must_be_readable()) {
+            let check = if is_held { "held" } else { "lost" };
             return Some(format!("{check}: {} does not export {}", SITE_NAMES[site], model.describe(id)));
         }
     }

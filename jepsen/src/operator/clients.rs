@@ -17,7 +17,7 @@ use testkit::client::lmtp::Lmtp;
 use testkit::wait;
 
 use super::journal::Journal;
-use super::model::{MessageId, Model, Person, PersonId, Progress, address, password};
+use super::model::{MessageId, Model, Person, PersonId, address, password};
 use super::site::{PATIENCE, Ports, SITE_NAMES, SITES, SiteId};
 use crate::external::equals_ignoring_trace;
 use crate::rng::SeedRng;
@@ -85,9 +85,9 @@ struct Background {
 
 impl Clients {
     /// The background clients work until the result is dropped.
-    pub(super) fn start(seed: u64, ports: [Vec<Ports>; 2], journal: Journal) -> Arc<Self> {
+    pub(super) fn start(seed: u64, model: Model, ports: [Vec<Ports>; 2], journal: Journal) -> Arc<Self> {
         let clients = Arc::new(Self {
-            model: Mutex::default(),
+            model: Mutex::new(model),
             caches: Mutex::default(),
             ports,
             connections: AtomicUsize::new(0),
@@ -208,7 +208,7 @@ impl Clients {
         for reply in lmtp.deliver("sender@example.com", &[&address(name)], text(message).as_bytes())? {
             reply?;
         }
-        self.model.lock().messages[message].progress = Progress::Acknowledged;
+        self.model.lock().acknowledge(message)?;
         Ok([message].into())
     }
 
@@ -218,7 +218,7 @@ impl Clients {
 
         let message = self.model.lock().new_message(person.id, site);
         imap.append(FOLDER, "", text(message).as_bytes())?;
-        self.model.lock().messages[message].progress = Progress::Acknowledged;
+        self.model.lock().acknowledge(message)?;
         Ok([message].into())
     }
 

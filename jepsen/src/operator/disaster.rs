@@ -47,7 +47,9 @@ pub(super) fn strike_and_recover(run: &mut Run) -> Result<()> {
     }
     run.audit_and_pause()?;
     for site in SITES {
-        witnesses.iter().try_for_each(|witness| check_new_uids(run, site, witness))?;
+        witnesses
+            .iter()
+            .try_for_each(|witness| check_new_uids(run, site, &witness.person, &witness.last_seen))?;
     }
     run.sites[site].back_up()
 }
@@ -91,7 +93,7 @@ fn check_restored(run: &Run, site: SiteId, Witness { person, saved, .. }: &Witne
 }
 
 /// A client overlooks a new message whose UID is not above all that it has seen.
-fn check_new_uids(run: &Run, site: SiteId, Witness { person, last_seen, .. }: &Witness) -> Result<()> {
+pub(super) fn check_new_uids(run: &Run, site: SiteId, person: &Person, last_seen: &Mailboxes) -> Result<()> {
     for (name, found) in run.clients.mailboxes(site, person)? {
         let Some(seen) = last_seen.get(&name) else { continue };
         let is_sound = |(uid, message)| {

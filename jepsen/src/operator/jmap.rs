@@ -8,7 +8,7 @@ use testkit::client::Failure;
 use testkit::client::jmap::Jmap;
 
 use super::clients::{Clients, FOLDER, identify, text};
-use super::model::{MessageId, Person, Progress, password};
+use super::model::{MessageId, Person, password};
 use super::site::{PATIENCE, SiteId};
 
 /// The ids in one page of changes.
@@ -56,7 +56,7 @@ impl Clients {
         let imported = client.call("Email/import", json!({ "emails": { "e": import } }))?;
         let id =
             imported["created"]["e"]["id"].as_str().ok_or_else(|| Failure::Refused(imported.to_string()))?;
-        self.model.lock().messages[message].progress = Progress::Acknowledged;
+        self.model.lock().acknowledge(message)?;
 
         if let Some(folder) = named(FOLDER) {
             client.call("Email/set", json!({ "update": { id: { "mailboxIds": { folder: true } } } }))?;

@@ -4,11 +4,12 @@
 //! starts with the name of its check:
 //! - `lost`: acknowledged mail is readable by its owner, unless the owner or the operator removed it.
 //! - `exposed`: no user ever reads another person's mail.
-//! - `held`: held mail can be exported at each site.
+//! - `held`: mail under a hold or a retention rule can be exported at each site.
+//! - `confirmed`: an account that has ever had `semi-require` gets no mail while the sites are parted.
 //! - `verdict`: when `roost check` says that all is well on a quiet system, the other site has everything.
 //! - `restored`: a restore or an undo gives each mailbox exactly the messages that it had.
 //! - `space`: removed mail leaves the volumes and the bucket.
-//! - `uids`: after a [`disaster`], mail has its old UIDs, and none that a client has seen is used again.
+//! - `uids`: after a [`disaster`] or with old state, mail has its old UIDs, and none that a client has seen is used again.
 //!
 //! With `--machines`, the operator changes the members, their addresses and the settings instead ([`machines`]).
 //!
@@ -18,11 +19,14 @@ mod actions;
 mod audit;
 mod clients;
 mod disaster;
+mod dovecot;
 mod jmap;
 mod journal;
+mod layout;
 mod machines;
 mod model;
 mod names;
+mod rules;
 mod run;
 mod settings;
 mod site;
@@ -120,7 +124,7 @@ fn operate(seed: u64, options: &Options, dir: &Path, journal: Journal) -> Result
     } else {
         None
     };
-    let mut run = Run::start(seed, dir, backup_server.as_ref().map(|server| server.port), journal)?;
+    let mut run = Run::create(seed, dir, backup_server.as_ref().map(|server| server.port), journal)?;
     actions::populate(&mut run)?;
 
     for step in 1..=options.steps {

@@ -1,12 +1,15 @@
 //! People and their mail: which messages must exist, and who may read them.
 //!
 //! A message belongs to a person, never to a name. The one exception is mail that arrives once its owner's deletion
-//! has begun, which may reach the next user of the name.
+//! has begun, which may reach the next user of the name. Likewise, a rule that has selected one of a person's names
+//! applies to the person from then on.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 
+use super::rules::Rules;
+use super::run::Outage;
 use super::site::{SITE_NAMES, SiteId};
 
 /// An index into [`Model::people`].
@@ -51,6 +54,12 @@ pub(super) struct Person {
     pub(super) is_held: bool,
     /// Whether a hold has been released.
     pub(super) was_held: bool,
+    /// Whether a retention rule has selected one of the names.
+    pub(super) is_retained: bool,
+    /// Whether both sites know that `semi-require` applies to the present name.
+    pub(super) needs_confirmation: bool,
+    /// Whether the account is deleted, and `roost account undelete` would bring it back.
+    pub(super) can_return: bool,
     pub(super) app_password: Option<String>,
     /// The people who may read the INBOX.
     pub(super) guests: BTreeSet<PersonId>,
@@ -64,6 +73,11 @@ impl Person {
     /// The domain, if the person has one of their own.
     pub(super) fn own_domain(&self) -> Option<&str> {
         self.name.split_once('@').map(|(_, domain)| domain)
+    }
+
+    /// Whether the account cannot be deleted.
+    pub(super) fn is_protected(&self) -> bool {
+        self.is_held || self.is_retained
     }
 
     pub(super) fn is_user_at(&self, site: SiteId) -> bool {
@@ -83,58 +97,98 @@ pub(super) enum Progress {
     Replicated,
 }
 
+/// What a deletion of its owner's account has done to a message that was not removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Untouched,
+    /// It is gone until the account is brought back.
+    Deleted,
+    /// The deletion could not know of it. It may be in any listed account: a kept one, or the next one of the name.
+    Survived,
+    /// Like `Survived`, but it was sent to a name that is not replicated, and may be in that name's next account.
+    SurvivedLocally,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Message {
     pub(super) owner: PersonId,
-    site: SiteId,
+    pub(super) site: SiteId,
     pub(super) progress: Progress,
     /// Whether its owner or the operator has tried to remove it.
     pub(super) is_removed: bool,
     /// Whether a hold keeps it, even if it is removed.
     pub(super) is_held: bool,
-    /// Whether the link has been cut ever since it was sent.
-    is_isolated: bool,
+    /// Whether a retention rule keeps it, even if it is removed.
+    pub(super) is_retained: bool,
+    /// Whether Dovecot has had it in a store. Roost does not reclaim the space of those.
+    pub(super) was_with_dovecot: bool,
+    pub(super) fate: Fate,
+    /// The outage that has lasted ever since it was sent.
+    outage: Option<Outage>,
     /// Whether it was not yet acknowledged when its owner's deletion began.
     is_late: bool,
 }
 
 impl Message {
     pub(super) fn must_be_readable(&self) -> bool {
-        self.progress != Progress::Sent && !self.is_removed
+        self.progress != Progress::Sent && !self.is_removed && self.fate != Fate::Deleted
     }
 }
 
-#[derive(Default)]
 pub(super) struct Model {
+    pub(super) rules: Rules,
     pub(super) people: Vec<Person>,
     pub(super) messages: Vec<Message>,
-    is_cut: bool,
+    outage: Option<Outage>,
 }
 
 impl Model {
+    pub(super) fn new(rules: Rules) -> Self {
+        Self { rules, people: Vec::new(), messages: Vec::new(), outage: None }
+    }
+
     /// Call it before the message is sent.
     pub(super) fn new_message(&mut self, owner: PersonId, site: SiteId) -> MessageId {
         let account = self.people[owner].account;
+        let fate = if account == Account::Live { Fate::Untouched } else { self.late_fate(owner) };
         self.messages.push(Message {
             owner,
             site,
             progress: Progress::Sent,
             is_removed: account == Account::Deleting,
             is_held: false,
-            is_isolated: self.is_cut,
+            is_retained: false,
+            was_with_dovecot: false,
+            fate,
+            outage: self.outage,
             is_late: account != Account::Live,
         });
         self.messages.len() - 1
     }
 
-    pub(super) fn link_is_cut(&mut self) {
-        self.is_cut = true;
+    /// Fails if the message needed a confirmation that the other site cannot have given.
+    pub(super) fn acknowledge(&mut self, message: MessageId) -> Result<()> {
+        self.messages[message].progress = Progress::Acknowledged;
+
+        let Message { owner, outage, .. } = self.messages[message];
+        ensure!(
+            outage.is_none() || !self.people[owner].needs_confirmation,
+            "confirmed: despite semi-require, and without the other site, Roost acknowledged {}",
+            self.describe(message)
+        );
+        Ok(())
     }
 
-    pub(super) fn link_is_healed(&mut self) {
-        self.is_cut = false;
+    /// Call it once the sites are parted.
+    pub(super) fn begin_outage(&mut self, outage: Outage) {
+        self.outage = Some(outage);
+    }
+
+    /// Call it before the sites can reach each other.
+    pub(super) fn end_outage(&mut self) {
+        self.outage = None;
         for message in &mut self.messages {
-            message.is_isolated = false;
+            message.outage = None;
         }
     }
 
@@ -151,15 +205,60 @@ impl Model {
         }
 
         self.people[person].account = Account::Deleting;
+        self.people[person].needs_confirmation = false;
+        let is_merging = self.people[person].is_merging;
+        let late_fate = self.late_fate(person);
+
         for message in self.mail_of(person) {
             message.is_late = message.progress == Progress::Sent;
-            message.is_removed |= message.site == site || !message.is_isolated;
+            let is_known = message.progress == Progress::Replicated || message.site == site;
+            if message.site != site && message.outage == Some(Outage::Cut) {
+                message.fate = if message.is_late { late_fate } else { Fate::Survived };
+            } else if is_known && !message.is_late && !is_merging && message.fate == Fate::Untouched {
+                message.fate = Fate::Deleted;
+            } else {
+                message.is_removed = true;
+            }
+        }
+    }
+
+    fn late_fate(&self, owner: PersonId) -> Fate {
+        let is_replicated = self.rules.replicated.select(&self.people[owner].address());
+        if is_replicated { Fate::Survived } else { Fate::SurvivedLocally }
+    }
+
+    /// Call it before a name gets a user or an account. The name's deleted accounts are then out of reach.
+    pub(super) fn give_out(&mut self, name: &str) {
+        for person in self.people.iter_mut().filter(|person| person.name == name) {
+            person.can_return = false;
+        }
+    }
+
+    /// Call it before the command and the change of the user database. In between, a name has an account of its own.
+    pub(super) fn begin_rename(&mut self, person: PersonId, name: &str) {
+        self.give_out(name);
+        self.people[person].is_retained |= self.rules.retained.select(&address(name));
+        self.people[person].needs_confirmation = false;
+    }
+
+    /// Records that both sites know the person's name.
+    pub(super) fn name_is_known(&mut self, person: PersonId) {
+        let person = &mut self.people[person];
+        let mut names = person.former_names.iter().chain([&person.name]);
+        person.needs_confirmation = person.account == Account::Live
+            && names.any(|name| self.rules.semi_require.select(&address(name)));
+    }
+
+    pub(super) fn dovecot_has_stored(&mut self, person: PersonId) {
+        for message in self.mail_of(person) {
+            message.was_with_dovecot = true;
         }
     }
 
     pub(super) fn merge(&mut self, from: PersonId, into: PersonId) {
         self.people[from].account = Account::Deleted;
         self.people[into].is_merging = true;
+        self.people[from].needs_confirmation = false;
         for message in self.mail_of(from) {
             message.owner = into;
         }
@@ -184,11 +283,15 @@ impl Model {
     pub(super) fn sites_agree(&mut self) {
         for message in self.messages.iter_mut().filter(|message| message.must_be_readable()) {
             message.progress = Progress::Replicated;
-            message.is_held |= self.people[message.owner].is_held;
+            if message.fate == Fate::Untouched {
+                message.is_held |= self.people[message.owner].is_held;
+                message.is_retained |= self.people[message.owner].is_retained;
+            }
         }
-        for person in &mut self.people {
-            person.managed_at = None;
-            person.is_merging = false;
+        for person in 0..self.people.len() {
+            self.people[person].managed_at = None;
+            self.people[person].is_merging = false;
+            self.name_is_known(person);
         }
     }
 

@@ -35,6 +35,15 @@ impl Names {
         name
     }
 
+    pub(super) fn fresh_in_own_domain(&mut self) -> String {
+        format!("info@{}.example", self.fresh())
+    }
+
+    /// Only the replication's patterns select it.
+    pub(super) fn fresh_alias(&mut self) -> String {
+        format!("to.{}", self.fresh())
+    }
+
     /// Takes the suitable name that was freed last.
     pub(super) fn reuse(&mut self, is_suitable: impl Fn(&FreeName) -> bool) -> Option<FreeName> {
         let index = self.freed.iter().rposition(is_suitable)?;

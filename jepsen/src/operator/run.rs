@@ -1,7 +1,7 @@
 //! The state of one run, and the operations that the actions are built from.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -49,7 +49,8 @@ pub(super) struct Target {
 }
 
 impl Run {
-    pub(super) fn start(seed: u64, dir: &Path, backup_port: Option<u16>, journal: Journal) -> Result<Self> {
+    /// The sites are still down.
+    pub(super) fn create(seed: u64, dir: &Path, backup_port: Option<u16>, journal: Journal) -> Result<Self> {
         let mut rng = SeedRng::substream(seed, 0);
         let settings = Settings::pick(&mut rng);
         journal.note(format_args!("seed {seed}: {settings:?}"));
@@ -63,7 +64,12 @@ impl Run {
         let mut run = Self {
             rng,
             has_named_homes: settings.has_named_homes,
-            clients: Clients::start(seed, ports, Journal::create(&dir.join("clients.log"))?),
+            clients: Clients::start(
+                seed,
+                Model::new(settings.sites[0].rules),
+                ports,
+                Journal::create(&dir.join("clients.log"))?,
+            ),
             sites,
             names: Names::default(),
             outage: None,
@@ -77,7 +83,9 @@ impl Run {
             let peers = run.sites[other(site)].nodes.iter().map(|node| node.proxy.address().to_string());
             run.sites[site].peers = peers.collect();
             run.sites[site].backup_port = backup_port;
-            run.sites[site].start()?;
+            if let Some(layout) = settings.sites[site].layout {
+                run.sites[site].imported = Some(run.sites[site].import(&layout)?);
+            }
         }
         Ok(run)
     }
@@ -88,12 +96,23 @@ impl Run {
 
     /// Changes the people, and writes the user databases of both sites.
     pub(super) fn edit_users(&self, what: &str, edit: impl FnOnce(&mut Vec<Person>)) -> Result<()> {
+        self.edit_users_at(&SITES, what, edit)
+    }
+
+    /// The clients must pause while the user databases differ.
+    pub(super) fn edit_users_at(
+        &self,
+        sites: &[SiteId],
+        what: &str,
+        edit: impl FnOnce(&mut Vec<Person>),
+    ) -> Result<()> {
         self.journal.note(format_args!("  user database: {what}"));
         let mut model = self.model();
         edit(&mut model.people);
 
-        for (id, site) in self.sites.iter().enumerate() {
-            let mut text = format!("{IDLE_USER}:{{PLAIN}}unused::::::\n");
+        for (id, site) in self.sites.iter().enumerate().filter(|(id, _)| sites.contains(id)) {
+            let home = listed_home(site, IDLE_USER);
+            let mut text = format!("{IDLE_USER}:{{PLAIN}}unused::::{}::\n", home.display());
             for person in model.people.iter().filter(|person| person.is_user_at(id)) {
                 text += &passwd_lines(site, person);
             }
@@ -164,14 +183,26 @@ impl Run {
     }
 }
 
-/// An alias shares the user's home if that is named, and otherwise has a `user` field.
+/// Empty if the user database leaves the home to the settings.
+fn listed_home(site: &Site, address: &str) -> PathBuf {
+    site.settings.layout.and_then(|layout| layout.listed_home(&site.dir, address)).unwrap_or_default()
+}
+
+/// An alias has a `user` field, unless a named home leads it to the user's store.
 fn passwd_lines(site: &Site, person: &Person) -> String {
-    let home = person.home.as_ref().map(|home| site.named_home(home)).unwrap_or_default();
+    let user = person.address();
+    let home = person.home.as_ref().map_or_else(|| listed_home(site, &user), |home| site.named_home(home));
     let columns = format!("{{PLAIN}}{}::::{}:", password(person.id), home.display());
 
-    let mut lines = format!("{}:{columns}:\n", person.address());
+    let mut lines = format!("{user}:{columns}:\n");
     if let Some(alias) = &person.alias {
-        let fields = if person.home.is_some() { String::new() } else { format!("user={}", person.address()) };
+        let fields = match site.settings.layout {
+            Some(layout) if person.home.is_none() || layout.has_stores_by_name() => {
+                format!("user={user} userdb_user={user}")
+            }
+            None if person.home.is_none() => format!("user={user}"),
+            Some(_) | None => String::new(),
+        };
         lines += &format!("{}:{columns}:{fields}\n", address(alias));
     }
     lines

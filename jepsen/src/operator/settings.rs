@@ -1,5 +1,7 @@
 //! The part of the configuration that the seed picks.
 
+use super::layout::Layout;
+use super::rules::Rules;
 use crate::rng::SeedRng;
 
 pub(super) const OBJECTS: &str = "objects";
@@ -18,15 +20,25 @@ pub(super) struct SiteSettings {
     pub(super) format: &'static str,
     pub(super) is_encrypted: bool,
     pub(super) is_standby: bool,
+    /// Unset for a site that did not take over from Dovecot.
+    pub(super) layout: Option<Layout>,
+    pub(super) rules: Rules,
+    /// Whether `mail.keep_deleted` is set.
+    pub(super) keeps_deleted: bool,
 }
 
 impl Settings {
     pub(super) fn pick(rng: &mut SeedRng) -> Self {
+        let rules = Rules::pick(rng);
+        let keeps_deleted = rng.once_in(2);
         let mut sites = [(); 2].map(|()| SiteSettings {
             nodes: 1,
             format: FILE_FORMATS[rng.index(FILE_FORMATS.len())],
             is_encrypted: rng.once_in(2),
             is_standby: false,
+            layout: None,
+            rules,
+            keeps_deleted,
         });
 
         if rng.once_in(5) {
@@ -38,6 +50,12 @@ impl Settings {
         if rng.once_in(5) && testkit::storage::minio_program().is_some() {
             sites[with_bucket].format = OBJECTS;
         }
-        Self { has_named_homes: rng.once_in(2), sites }
+
+        let has_named_homes = rng.once_in(3);
+        for site in &mut sites {
+            let layout = Layout::pick(rng, has_named_homes);
+            site.layout = (!rng.once_in(4) && site.format != OBJECTS).then_some(layout);
+        }
+        Self { has_named_homes, sites }
     }
 }

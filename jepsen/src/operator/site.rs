@@ -21,6 +21,7 @@ use testkit::socket::Endpoint;
 use testkit::storage::{P256, bucket_keys, encryption_keys};
 use testkit::{reserve_port, wait};
 
+use super::dovecot::Imported;
 use super::journal::Journal;
 use super::settings::{OBJECTS, SiteSettings};
 use crate::external::{ProgramOutput, run_with};
@@ -48,6 +49,14 @@ pub(super) struct Ports {
     peer: SocketAddr,
 }
 
+/// How a start ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Start {
+    Ready,
+    /// A node has named `roost cluster rebuild`, and all are down again.
+    NeedsRebuild,
+}
+
 pub(super) struct Node {
     pub(super) ports: Ports,
     pub(super) proxy: Proxy,
@@ -57,6 +66,7 @@ pub(super) struct Node {
 pub(super) struct Site {
     id: SiteId,
     pub(super) settings: SiteSettings,
+    pub(super) imported: Option<Imported>,
     pub(super) dir: PathBuf,
     pub(super) nodes: Vec<Node>,
     /// The node that gets the commands.
@@ -102,6 +112,7 @@ impl Site {
         let mut site = Self {
             id,
             settings,
+            imported: None,
             dir,
             nodes,
             console: 0,
@@ -129,8 +140,12 @@ impl Site {
         self.journal.note(format_args!("  {}: {what}", self.name()));
     }
 
-    pub(super) fn volumes(&self) -> [PathBuf; 3] {
-        ["mail", "alternative", "state"].map(|name| self.dir.join(name))
+    pub(super) fn mail_volumes(&self) -> [PathBuf; 4] {
+        ["mail", "stores", "old", "alternative"].map(|name| self.dir.join(name))
+    }
+
+    pub(super) fn volumes(&self) -> Vec<PathBuf> {
+        self.mail_volumes().into_iter().chain([self.dir.join("state")]).collect()
     }
 
     pub(super) fn empty_volumes(&self) -> Result<()> {
@@ -155,8 +170,14 @@ impl Site {
     fn mail_keys(&self) -> String {
         let dir = self.dir.display();
         let format = self.settings.format;
-        let mut keys =
-            format!("root = \"{dir}/mail\"\nalternative = \"{dir}/alternative\"\nformat = \"{format}\"\n");
+        let mut keys = match &self.imported {
+            Some(imported) => imported.mail.clone(),
+            None => format!("root = \"{dir}/mail\"\nformat = \"{format}\"\n"),
+        };
+        keys += &format!("alternative = \"{dir}/alternative\"\n");
+        if self.settings.keeps_deleted {
+            keys += "keep_deleted = \"7d\"\n";
+        }
 
         if let Some(newest) = self.keys.clone().next_back() {
             let private: Vec<String> = self.keys.clone().map(|key| format!("{dir}/key{key}.key")).collect();
@@ -190,16 +211,21 @@ impl Site {
             members += &format!("[[cluster.member]]\nid = {id}\npeer = \"{}\"\n", member.ports.peer);
         }
 
+        let databases = match &self.imported {
+            Some(imported) => &imported.databases,
+            None => "[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n",
+        };
+
         format!(
             "[node]\nid = {id}\nname = \"{site}{id}\"\nstate_dir = \"state/{id}\"\nadmin_socket = \"{site}{id}.sock\"\n{run_as}\
              [mail]\n{mail}[backup]\n{backup}\
              [listen]\nimap = [\"{imap}\"]\nimaps = []\njmap = [\"{jmap}\"]\nlmtp = [\"{lmtp}\"]\npeer = \"{peer}\"\n\
-             [auth]\nfailure_delay = \"0s\"\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n\
+             [auth]\nfailure_delay = \"0s\"\n{databases}\
              [limits]\ndrain_timeout = \"1s\"\nvolume_reserve_percent = 0\n\
              [cluster]\nsite = \"{site}\"\n{members}\
              [cluster.tls]\nca = \"../pki/ca.pem\"\ncertificate = \"../pki/{site}-{id}.pem\"\nkey = \"../pki/{site}-{id}.key\"\n\
              [replication]\nslot = {slot}\nstandby = {standby}\nstandby_imap = {standby}\n\
-             [[replication.site]]\nname = \"{peer_name}\"\nslot = {peer_slot}\npeers = {peers:?}\n",
+             [[replication.site]]\nname = \"{peer_name}\"\nslot = {peer_slot}\npeers = {peers:?}\n{rules}",
             id = node + 1,
             site = self.name(),
             run_as = run_as(),
@@ -210,6 +236,7 @@ impl Site {
             peer_name = SITE_NAMES[other(self.id)],
             peer_slot = other(self.id),
             peers = self.peers,
+            rules = self.settings.rules.config(),
         )
     }
 
@@ -226,6 +253,38 @@ impl Site {
 
     /// Starts the nodes that are down, and waits for them.
     pub(super) fn start(&mut self) -> Result<()> {
+        self.spawn()?;
+        self.processes().try_for_each(|process| process.wait_until(has_logged_ready))
+    }
+
+    /// Starts nodes whose state may be too old.
+    pub(super) fn try_start(&mut self) -> Result<Start> {
+        self.spawn()?;
+        let start = wait::until(PATIENCE, || {
+            if self.processes().any(|process| process.log().contains("roost cluster rebuild")) {
+                return Some(Start::NeedsRebuild);
+            }
+            self.processes().all(|process| has_logged_ready(process)).then_some(Start::Ready)
+        });
+
+        let start = start.with_context(|| format!("{} neither starts nor names a remedy", self.name()))?;
+        if start == Start::NeedsRebuild {
+            self.nodes.iter_mut().for_each(|node| node.process = None);
+        }
+        Ok(start)
+    }
+
+    /// The nodes must be down.
+    pub(super) fn rebuild_state(&self) -> Result<()> {
+        create_empty(&self.dir.join("state"))?;
+        self.roost("cluster rebuild").map(drop)
+    }
+
+    pub(super) fn signal(&mut self, signal: Signal) -> Result<()> {
+        self.processes().try_for_each(|process| process.signal(signal))
+    }
+
+    fn spawn(&mut self) -> Result<()> {
         self.note("start");
         for node in 0..self.nodes.len() {
             if self.nodes[node].process.is_none() {
@@ -235,13 +294,13 @@ impl Site {
                 self.nodes[node].process = Some(process);
             }
         }
-        self.processes().try_for_each(|process| process.wait_until(has_logged_ready))
+        Ok(())
     }
 
     pub(super) fn stop(&mut self) -> Result<()> {
         self.note("stop");
         self.check_processes()?;
-        self.processes().try_for_each(|process| process.signal(Signal::SIGTERM))?;
+        self.signal(Signal::SIGTERM)?;
 
         for mut process in self.nodes.iter_mut().filter_map(|node| node.process.take()) {
             wait::promptly(PATIENCE, || process.poll_exit().transpose())
@@ -311,6 +370,13 @@ impl Site {
     pub(super) fn roost(&self, line: &str) -> Result<Value> {
         self.journal.note(format_args!("  {}{}: roost {line}", self.name(), self.console + 1));
         self.reply(line, &self.persist(line)?)
+    }
+
+    /// Runs a command that may be refused, as a step of the history.
+    pub(super) fn try_roost(&self, line: &str) -> Result<()> {
+        let status = self.attempt(line)?.status;
+        self.note(&format!("roost {line}, {status}"));
+        Ok(())
     }
 
     /// Runs a command once, without noting it in the history.

@@ -10,13 +10,13 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 
 use super::clients::TEXT_PREFIX;
-use super::model::MessageId;
+use super::model::{Account, MessageId};
 use super::run::Run;
 use super::site::Site;
 use crate::site::node::faketime;
 
 /// Longer than removed mail stays, and less than what Roost takes for a wrong clock.
-const LATER_S: u32 = 600;
+pub(super) const LATER_S: u32 = 600;
 
 /// The sites' clocks stay ahead afterwards.
 pub(super) fn check(run: &mut Run) -> Result<()> {
@@ -33,7 +33,12 @@ pub(super) fn check(run: &mut Run) -> Result<()> {
 
         let model = run.model();
         // What a hold has kept may stay for `mail.hold`.
-        let is_due = |id: &MessageId| !model.people[model.messages[*id].owner].was_held;
+        let is_due = |id: &MessageId| {
+            let message = &model.messages[*id];
+            let owner = &model.people[message.owner];
+            let is_adopted = message.was_with_dovecot && owner.account == Account::Live;
+            !owner.was_held && !is_adopted
+        };
         let surplus: Vec<String> = unused.flatten().filter(is_due).map(|id| model.describe(id)).collect();
         ensure!(surplus.is_empty(), "space: {} still stores {}", site.name(), surplus.join("; "));
     }
@@ -56,8 +61,8 @@ fn purge_later(run: &mut Run) -> Result<()> {
 /// The messages in each file.
 fn stored(site: &Site) -> Result<Vec<BTreeSet<MessageId>>> {
     let mut found = Vec::new();
-    for volume in ["mail", "alternative"] {
-        search(&site.dir.join(volume), &mut found)?;
+    for volume in site.mail_volumes() {
+        search(&volume, &mut found)?;
     }
     if let Some(bucket) = &site.bucket {
         search(Path::new(&bucket.path("data/mail")), &mut found)?;

@@ -94,7 +94,7 @@ pub(super) fn restore_folder(run: &mut Run) -> Result<Step> {
 }
 
 pub(super) fn restore_account(run: &mut Run) -> Result<Step> {
-    let target = run.pick_target(|person| !person.has_left && !person.is_held);
+    let target = run.pick_target(|person| !person.has_left && !person.is_protected());
     reverse_mistake(run, target, |site, user| {
         site.roost(&format!("backup create {user}"))?;
         site.roost(&format!("account delete {user} --yes"))?;

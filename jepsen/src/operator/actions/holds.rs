@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::{Step, users};
 use crate::operator::clients::Task;
+use crate::operator::model::Person;
 use crate::operator::run::{Run, Target};
 use crate::operator::site::{SITES, other};
 
@@ -38,12 +39,12 @@ pub(super) fn release(run: &mut Run) -> Result<Step> {
 }
 
 pub(super) fn try_deletion(run: &mut Run) -> Result<Step> {
-    let Some(Target { person, site }) = run.pick_target(|person| person.is_held) else {
+    let Some(Target { person, site }) = run.pick_target(Person::is_protected) else {
         return Ok(Step::NotApplicable);
     };
 
     let command = format!("account delete {} --yes", person.address());
-    run.sites[site].note(&format!("roost {command}, which the hold must refuse"));
+    run.sites[site].note(&format!("roost {command}, which must be refused"));
     let status = run.sites[site].persist(&command)?.status;
     ensure!(status.code() == Some(EXIT_NOT_PERMITTED), "held: `roost {command}` ends with {status}");
     Ok(Step::Taken)
@@ -55,7 +56,7 @@ pub(super) fn cross_with_deletion(run: &mut Run) -> Result<Step> {
         return Ok(Step::NotApplicable);
     }
     let Some(Target { person, site }) =
-        run.pick_target(|person| !person.is_held && person.managed_at.is_none())
+        run.pick_target(|person| !person.is_protected() && person.managed_at.is_none())
     else {
         return Ok(Step::NotApplicable);
     };

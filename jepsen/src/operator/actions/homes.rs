@@ -3,34 +3,45 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
 use super::Step;
-use crate::operator::audit::list_accounts;
 use crate::operator::clients::Task;
 use crate::operator::model::address;
 use crate::operator::run::{Run, Target};
 use crate::operator::settings::FILE_FORMATS;
-use crate::operator::site::create_empty;
+use crate::operator::site::{Site, create_empty};
 
-/// Removes the default homes of the names that neither a user nor an account has any more, once all is well.
+/// How deep in a volume a user's directory can be.
+const DEPTH_MAX: usize = 4;
+
+/// Removes the directories of former names and domains on all volumes, as far as the manual allows it: all is well, and
+/// `roost account list` shows no place in them.
 pub(super) fn remove_old_directories(run: &mut Run) -> Result<Step> {
     let people = run.model().people.clone();
-    let former: BTreeSet<String> =
-        people.iter().flat_map(|person| &person.former_names).map(|name| address(name)).collect();
+    let mut former: BTreeSet<&String> = people.iter().flat_map(|person| &person.former_names).collect();
+    former.retain(|name| people.iter().all(|person| person.name != **name));
     if former.is_empty() {
         return Ok(Step::NotApplicable);
     }
     run.audit_and_pause()?;
 
+    let mut labels = BTreeSet::new();
+    for name in former {
+        labels.insert(address(name));
+        labels.insert(name.split_once('@').map_or(name.as_str(), |(_, domain)| domain).to_owned());
+    }
+
     for site in &run.sites {
-        for name in former.difference(&list_accounts(site)?) {
-            let (local, domain) = name.split_once('@').unwrap_or_default();
-            let home = site.dir.join("mail").join(domain).join(local);
-            if home.exists() {
-                site.note(&format!("rm -rf {}", home.display()));
-                fs::remove_dir_all(home)?;
+        let places = listed_places(site)?;
+        for volume in site.mail_volumes() {
+            for directory in find_directories(&volume, &labels, DEPTH_MAX)? {
+                if !places.iter().any(|place| place.starts_with(&directory)) {
+                    site.note(&format!("rm -rf {}", directory.display()));
+                    fs::remove_dir_all(directory)?;
+                }
             }
         }
     }
@@ -38,9 +49,38 @@ pub(super) fn remove_old_directories(run: &mut Run) -> Result<Step> {
     Ok(Step::Taken)
 }
 
+fn listed_places(site: &Site) -> Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for account in site.query("account list")?.as_array().into_iter().flatten() {
+        let places = account["places"].as_array().into_iter().flatten().map(|place| &place["path"]);
+        paths.extend(places.chain([&account["home"]]).filter_map(|path| path.as_str().map(PathBuf::from)));
+    }
+    Ok(paths)
+}
+
+/// Finds the directories with one of these names, outside Roost's own.
+fn find_directories(parent: &Path, names: &BTreeSet<String>, depth: usize) -> Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(parent).into_iter().flatten() {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name == ".roost" || !entry.file_type()?.is_dir() {
+            continue;
+        }
+
+        if names.contains(&name) {
+            found.push(entry.path());
+        } else if depth > 1 {
+            found.extend(find_directories(&entry.path(), names, depth - 1)?);
+        }
+    }
+    Ok(found)
+}
+
 /// The model is not told, so the audit demands all of the mail.
 pub(super) fn hand_back_and_adopt(run: &mut Run) -> Result<Step> {
-    let Some(Target { person, site }) = run.pick_target(|person| !person.has_left && !person.is_held) else {
+    let Some(Target { person, site }) = run.pick_target(|person| !person.has_left && !person.is_protected())
+    else {
         return Ok(Step::NotApplicable);
     };
     run.clients.insist(site, &person, Task::Append)?;

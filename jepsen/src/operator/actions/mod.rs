@@ -8,9 +8,13 @@ mod access;
 mod backups;
 mod holds;
 mod homes;
+mod old_state;
 mod outages;
 mod recovery;
+mod renames;
 mod storage;
+mod switching;
+mod trial;
 mod users;
 
 use anyhow::{Result, bail};
@@ -19,7 +23,6 @@ use super::run::{Outage, Run};
 pub(super) use outages::end_outage;
 pub(super) use recovery::Backup;
 
-const FIRST_PEOPLE: usize = 3;
 const DRAWS_MAX: usize = 1_000;
 
 pub(super) enum Step {
@@ -48,14 +51,15 @@ pub(super) const ACTIONS: &[Action] = &[
     Action { name: "add", weight: 3, when: When::Always, take: users::add },
     Action { name: "recreate", weight: 12, when: When::Always, take: users::recreate },
     Action { name: "alias", weight: 2, when: When::Always, take: users::alias },
-    Action { name: "rename", weight: 5, when: When::Always, take: users::rename },
+    Action { name: "rename", weight: 5, when: When::Always, take: renames::rename },
     Action { name: "leave", weight: 2, when: When::Always, take: users::leave },
     Action { name: "delete", weight: 5, when: When::Always, take: users::delete },
     Action { name: "delete-home", weight: 1, when: When::Connected, take: users::delete_with_home },
     Action { name: "merge", weight: 1, when: When::Always, take: users::merge },
     Action { name: "add-domain", weight: 3, when: When::Always, take: users::add_domain },
-    Action { name: "rename-domain", weight: 6, when: When::Connected, take: users::rename_domain },
+    Action { name: "rename-domain", weight: 6, when: When::Connected, take: renames::rename_domain },
     Action { name: "delete-domain", weight: 3, when: When::Connected, take: users::delete_domain },
+    Action { name: "delete-former", weight: 5, when: When::Connected, take: renames::delete_former_name },
     Action {
         name: "remove-directories",
         weight: 5,
@@ -79,6 +83,8 @@ pub(super) const ACTIONS: &[Action] = &[
     Action { name: "reset-and-delete", weight: 2, when: When::Connected, take: recovery::delete_while_lost },
     Action { name: "restore-folder", weight: 1, when: When::Connected, take: backups::restore_folder },
     Action { name: "repair-home", weight: 1, when: When::Connected, take: recovery::repair_home },
+    Action { name: "revert-state", weight: 3, when: When::Connected, take: old_state::revert },
+    Action { name: "trial-copy", weight: 5, when: When::Connected, take: trial::purge_on_copy },
     Action { name: "backup-create", weight: 5, when: When::Connected, take: backups::create },
     Action { name: "backup-prune", weight: 3, when: When::Connected, take: backups::prune },
     Action { name: "backup-check", weight: 2, when: When::Connected, take: backups::check },
@@ -95,10 +101,10 @@ pub(super) const ACTIONS: &[Action] = &[
     Action { name: "audit-cut", weight: 2, when: When::Cut, take: audit_during_cut },
 ];
 
+/// Starts the sites, with their first people.
 pub(super) fn populate(run: &mut Run) -> Result<()> {
-    for _ in 0..FIRST_PEOPLE {
-        users::add(run)?;
-    }
+    let names = vec![run.names.fresh(), run.names.fresh(), run.names.fresh_in_own_domain()];
+    switching::start_sites(run, names)?;
     run.audit()
 }
 

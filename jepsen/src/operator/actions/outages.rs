@@ -11,12 +11,29 @@ use crate::operator::site::{SITE_NAMES, SiteId, other};
 pub(super) fn cut(run: &mut Run) -> Result<Step> {
     run.wait_for_pending_site()?;
 
+    part(run)?;
+    try_unconfirmed_delivery(run)?;
+    Ok(Step::Taken)
+}
+
+pub(super) fn part(run: &mut Run) -> Result<()> {
     run.journal.note("  cut the link");
     run.each_link(Proxy::cut);
     switch_link_to_cluster(run, "pause")?;
-    run.model().link_is_cut();
+    run.model().begin_outage(Outage::Cut);
     run.outage = Some(Outage::Cut);
-    Ok(Step::Taken)
+    Ok(())
+}
+
+/// The background clients try this too, but the outage may be short. A refusal takes until the site has noticed the
+/// outage, so only the person with the most names is tried.
+fn try_unconfirmed_delivery(run: &mut Run) -> Result<()> {
+    let site = run.pick_active_site();
+    let people = run.clients.users_at(site).into_iter().filter(|person| person.needs_confirmation);
+    match people.max_by_key(|person| person.former_names.len()) {
+        Some(person) => run.clients.visit(site, &person, Task::Deliver),
+        None => Ok(()),
+    }
 }
 
 /// A cluster redirects its peer to the nodes' own addresses, past the proxies. So the peer pauses replication too.
@@ -35,11 +52,13 @@ pub(super) fn stop_site(run: &mut Run) -> Result<Step> {
 
     let site = run.pick_running_site();
     stop(run, site)?;
+    try_unconfirmed_delivery(run)?;
     Ok(Step::Taken)
 }
 
 pub(super) fn stop(run: &mut Run, site: SiteId) -> Result<()> {
     run.sites[site].stop()?;
+    run.model().begin_outage(Outage::Stopped(site));
     run.outage = Some(Outage::Stopped(site));
 
     let survivor = &run.sites[other(site)];
@@ -50,12 +69,12 @@ pub(super) fn stop(run: &mut Run, site: SiteId) -> Result<()> {
 }
 
 pub(in crate::operator) fn end_outage(run: &mut Run) -> Result<Step> {
+    run.model().end_outage();
     match run.outage.take() {
         None => return Ok(Step::NotApplicable),
         Some(Outage::Stopped(site)) => bring_back(run, site)?,
         Some(Outage::Cut) => {
             run.journal.note("  heal the link");
-            run.model().link_is_healed();
             run.each_link(Proxy::heal);
             switch_link_to_cluster(run, "resume")?;
         }

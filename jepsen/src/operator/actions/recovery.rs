@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use super::{Step, outages, users};
 use crate::operator::clients::Task;
 use crate::operator::run::{Run, Target};
-use crate::operator::site::{SITE_NAMES, Site, SiteId, create_empty, other};
+use crate::operator::site::{SITE_NAMES, Site, SiteId, other};
 
 pub(in crate::operator) struct Backup {
     site: SiteId,
@@ -51,8 +51,7 @@ pub(super) fn restore_site(run: &mut Run) -> Result<Step> {
     site.keys.start = backup.first_key;
 
     if site.nodes.len() > 1 {
-        create_empty(&site.dir.join("state"))?;
-        site.roost("cluster rebuild")?;
+        site.rebuild_state()?;
     }
     site.start()?;
     refill(run, backup.site)
@@ -121,8 +120,11 @@ struct Volume {
 }
 
 fn volumes_and_bucket(site: &Site) -> Vec<Volume> {
-    let mut volumes =
-        Vec::from(site.volumes().map(|live| Volume { backup: live.with_extension("backup"), live }));
+    let mut volumes: Vec<Volume> = site
+        .volumes()
+        .into_iter()
+        .map(|live| Volume { backup: live.with_extension("backup"), live })
+        .collect();
     if let Some(bucket) = &site.bucket {
         volumes
             .push(Volume { live: bucket.path("data/mail").into(), backup: site.dir.join("bucket.backup") });
@@ -130,7 +132,7 @@ fn volumes_and_bucket(site: &Site) -> Vec<Volume> {
     volumes
 }
 
-fn replace_with_copy(target: &Path, source: &Path) -> Result<()> {
+pub(super) fn replace_with_copy(target: &Path, source: &Path) -> Result<()> {
     if target.exists() {
         fs::remove_dir_all(target)?;
     }

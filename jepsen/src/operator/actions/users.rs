@@ -1,8 +1,6 @@
-//! People come, change their names and go (`docs/features/users.md`).
+//! People come and go (`docs/features/users.md`).
 //!
 //! The user database changes before or after the command, and mail arrives in between.
-
-use std::fs;
 
 use anyhow::Result;
 use serde_json::Value;
@@ -20,7 +18,7 @@ pub(super) fn add(run: &mut Run) -> Result<Step> {
 }
 
 pub(super) fn add_domain(run: &mut Run) -> Result<Step> {
-    let name = format!("info@{}.example", run.names.fresh());
+    let name = run.names.fresh_in_own_domain();
     add_person(run, name, None)
 }
 
@@ -32,26 +30,49 @@ pub(super) fn recreate(run: &mut Run) -> Result<Step> {
     }
 }
 
-fn add_person(run: &mut Run, name: String, withheld_from: Option<SiteId>) -> Result<Step> {
+pub(super) fn add_person(run: &mut Run, name: String, withheld_from: Option<SiteId>) -> Result<Step> {
+    let rules = run.model().rules;
+    let is_semi_require = rules.semi_require.select(&address(&name));
+    if is_semi_require && (run.outage.is_some() || withheld_from.is_some()) {
+        return Ok(Step::NotApplicable);
+    }
+
     let any_site = run.pick_active_site();
     let site = withheld_from.map_or(any_site, other);
+    // The rules go by the name that opens the account first.
+    let has_rules = is_semi_require || rules.retained.select(&address(&name));
+    let alias = (run.rng.once_in(5) && !has_rules).then(|| run.names.fresh_alias());
+
+    let person = enter_person(run, name, alias, withheld_from)?;
+    run.model().people[person.id].managed_at = Some(site);
+    run.clients.insist(site, &person, Task::DeliverToAlias)?;
+    run.model().name_is_known(person.id);
+    run.visit(person.id, &[Task::Read, Task::Deliver])?;
+    Ok(Step::Taken)
+}
+
+/// Adds a person to the user databases.
+pub(super) fn enter_person(
+    run: &Run,
+    name: String,
+    alias: Option<String>,
+    withheld_from: Option<SiteId>,
+) -> Result<Person> {
     let id = run.model().people.len();
     let home = home_for(run, &name);
-    let alias = run.rng.once_in(5).then(|| run.names.fresh());
+    let is_retained = run.model().rules.retained.select(&address(&name));
+    run.model().give_out(&name);
 
     let what = format!(
         "add person {id} as {name}, alias {alias:?}, home {home:?}, except at site {withheld_from:?}"
     );
-    let person = Person { id, name, alias, home, withheld_from, managed_at: Some(site), ..Person::default() };
+    let person = Person { id, name, alias, home, withheld_from, is_retained, ..Person::default() };
     run.edit_users(&what, |people| people.push(person.clone()))?;
-
-    run.clients.insist(site, &person, Task::DeliverToAlias)?;
-    run.visit(id, &[Task::Read, Task::Deliver])?;
-    Ok(Step::Taken)
+    Ok(person)
 }
 
 /// A panel names a home after its user, unless a renamed user still has that one.
-fn home_for(run: &Run, name: &str) -> Option<String> {
+pub(super) fn home_for(run: &Run, name: &str) -> Option<String> {
     if !run.has_named_homes {
         return None;
     }
@@ -70,92 +91,14 @@ pub(super) fn alias(run: &mut Run) -> Result<Step> {
         return Ok(Step::NotApplicable);
     };
 
-    let alias = run.names.fresh();
+    let alias = run.names.fresh_alias();
     let what = format!("add {alias} as an alias of {}", person.name);
     run.edit_users(&what, |people| people[person.id].alias = Some(alias))?;
     run.visit(person.id, &[Task::DeliverToAlias])?;
     Ok(Step::Taken)
 }
 
-pub(super) fn rename(run: &mut Run) -> Result<Step> {
-    let Some(Target { person, site }) = run.pick_target(|person| !person.has_left) else {
-        return Ok(Step::NotApplicable);
-    };
-
-    let reused = run.names.reuse(|free| free.leftover == Leftover::Nothing && free.pending_at.is_none());
-    let may_move_home = reused.is_none() && person.managed_at.is_none();
-    // A site that is cut off defers a freed name whose home is another account's, and so fails its commands for all.
-    let may_keep_home = reused.is_none() || run.outage != Some(Outage::Cut);
-    let name = reused.map_or_else(|| run.names.fresh(), |free| free.name);
-    let home = if run.rng.once_in(3) && may_keep_home { person.home.clone() } else { home_for(run, &name) };
-    if run.rng.once_in(2) && may_move_home {
-        move_home(run, &person, home.as_deref())?;
-    }
-
-    let command = format!("account rename {} {}", person.address(), address(&name));
-    rename_with(run, &Target { person, site }, &command, name, home)
-}
-
-pub(super) fn rename_domain(run: &mut Run) -> Result<Step> {
-    let Some(target) = run.pick_target(|person| !person.has_left && person.own_domain().is_some()) else {
-        return Ok(Step::NotApplicable);
-    };
-
-    let domain = format!("{}.example", run.names.fresh());
-    let name = format!("info@{domain}");
-    let home = home_for(run, &name);
-    let command = format!("domain rename {} {domain}", target.person.own_domain().unwrap_or_default());
-    run.sites[target.site].roost(&format!("{command} --dry-run"))?;
-    rename_with(run, &target, &command, name, home)
-}
-
-fn rename_with(
-    run: &mut Run,
-    Target { person, site }: &Target,
-    command: &str,
-    name: String,
-    home: Option<String>,
-) -> Result<Step> {
-    if run.rng.once_in(2) {
-        rename_user(run, person, name, home)?;
-        maybe_deliver(run, person)?;
-        let reply = run.sites[*site].roost(command)?;
-        free_name(run, person, *site, &reply, Leftover::Nothing);
-    } else {
-        let reply = run.sites[*site].roost(command)?;
-        maybe_deliver(run, person)?;
-        rename_user(run, person, name, home)?;
-        run.model().people[person.id].is_merging = true;
-        free_name(run, person, *site, &reply, Leftover::MailOfRenamedUser);
-    }
-
-    run.visit(person.id, &[Task::Read, Task::Deliver])?;
-    Ok(Step::Taken)
-}
-
-fn move_home(run: &Run, person: &Person, to: Option<&str>) -> Result<()> {
-    if let Some((from, to)) = person.home.as_deref().zip(to)
-        && from != to
-    {
-        for site in &run.sites {
-            site.note(&format!("mv {from} {to}"));
-            fs::rename(site.named_home(from), site.named_home(to))?;
-        }
-    }
-    Ok(())
-}
-
-fn rename_user(run: &Run, person: &Person, name: String, home: Option<String>) -> Result<()> {
-    run.edit_users(&format!("rename {} to {name}, home {home:?}", person.name), |people| {
-        let renamed = &mut people[person.id];
-        renamed.former_names.push(person.name.clone());
-        renamed.name = name;
-        renamed.home = home;
-    })?;
-    run.clients.wait_for(person.id)
-}
-
-fn maybe_deliver(run: &mut Run, person: &Person) -> Result<()> {
+pub(super) fn maybe_deliver(run: &mut Run, person: &Person) -> Result<()> {
     if run.rng.once_in(3) { Ok(()) } else { run.visit(person.id, &[Task::Deliver]) }
 }
 
@@ -177,7 +120,8 @@ fn remove_user(run: &Run, person: &Person) -> Result<()> {
 
 /// Gives the mail of a person who leaves to a colleague.
 pub(super) fn merge(run: &mut Run) -> Result<Step> {
-    let Some(Target { person, site }) = run.pick_target(|person| !person.is_held && person.guests.is_empty())
+    let Some(Target { person, site }) =
+        run.pick_target(|person| !person.is_protected() && person.guests.is_empty())
     else {
         return Ok(Step::NotApplicable);
     };
@@ -197,7 +141,7 @@ pub(super) fn merge(run: &mut Run) -> Result<Step> {
 }
 
 pub(super) fn delete(run: &mut Run) -> Result<Step> {
-    let Some(Target { person, site }) = run.pick_target(|person| !person.is_held) else {
+    let Some(Target { person, site }) = run.pick_target(|person| !person.is_protected()) else {
         return Ok(Step::NotApplicable);
     };
 
@@ -208,7 +152,7 @@ pub(super) fn delete(run: &mut Run) -> Result<Step> {
 /// Deletes a user as a panel does, with `rm -rf`, and runs the command afterwards.
 pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
     let Some(Target { person, site }) =
-        run.pick_target(|person| !person.is_held && person.managed_at.is_none())
+        run.pick_target(|person| !person.is_protected() && person.managed_at.is_none())
     else {
         return Ok(Step::NotApplicable);
     };
@@ -219,7 +163,7 @@ pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
 
 pub(super) fn delete_domain(run: &mut Run) -> Result<Step> {
     let Some(Target { person, site }) =
-        run.pick_target(|person| !person.is_held && person.own_domain().is_some())
+        run.pick_target(|person| !person.is_protected() && person.own_domain().is_some())
     else {
         return Ok(Step::NotApplicable);
     };
@@ -261,7 +205,7 @@ fn delete_with(
     Ok(())
 }
 
-fn free_name(run: &mut Run, person: &Person, site: SiteId, reply: &Value, leftover: Leftover) {
+pub(super) fn free_name(run: &mut Run, person: &Person, site: SiteId, reply: &Value, leftover: Leftover) {
     let is_pending = reply["pending_sites"].as_array().is_some_and(|sites| !sites.is_empty());
     run.has_pending_site |= is_pending;
 

@@ -19,7 +19,7 @@ use super::model::{Account, Fate, MessageId, Model};
 use super::run::{IDLE_USER, Run};
 use super::site::{PATIENCE, SITE_NAMES, SITES, Site, SiteId, create_empty, other};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(400);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// What `roost export --retained` gives for each account of a site.
 pub(super) struct Exports(BTreeMap<String, BTreeSet<MessageId>>);

@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use testkit::dovecot::{BINARY, Place, Setup, Userdb, Version, serve};
 use testkit::process::{ServerProcess, as_mail_user};
+use testkit::storage::dovecot_encryption;
 
 use super::layout::Layout;
 use super::site::{PATIENCE, Site, create_empty};
@@ -28,7 +29,7 @@ impl Site {
         self.settings.layout.is_some() && Path::new(BINARY).exists()
     }
 
-    fn write_dovecot_config(&self, layout: &Layout) -> Result<PathBuf> {
+    fn write_dovecot_config(&self, layout: &Layout, more: &str) -> Result<PathBuf> {
         let ports = self.nodes[0].ports;
         let setup = Setup {
             version: Version::V2_3,
@@ -43,14 +44,14 @@ impl Site {
         let common = setup.config()?.replace("  override_fields = home=\n", "");
 
         let path = self.dir.join("dovecot.conf");
-        fs::write(&path, common + &layout.dovecot_settings(&self.dir, self.settings.format))?;
+        fs::write(&path, common + &layout.dovecot_settings(&self.dir, self.settings.format) + more)?;
         Ok(path)
     }
 
     /// Runs `roost config import`. The user database must exist.
     pub(super) fn import(&self, layout: &Layout) -> Result<Imported> {
         let mut command = Command::new(roost_binary()?);
-        command.args(["config", "import"]).arg(self.write_dovecot_config(layout)?);
+        command.args(["config", "import"]).arg(self.write_dovecot_config(layout, "")?);
         let output = run_with(&mut command, b"", PATIENCE)?;
         ensure!(output.status.success(), "`roost config import` fails: {}", output.combined_output());
 
@@ -78,7 +79,10 @@ impl Site {
 
     fn start_dovecot(&self) -> Result<ServerProcess> {
         self.note("start Dovecot");
-        let config = self.write_dovecot_config(&self.settings.layout.context("the site had no Dovecot")?)?;
+        let layout = self.settings.layout.context("the site had no Dovecot")?;
+        let key = self.keys.clone().next_back().map(|key| self.dir.join(format!("key{key}")));
+        let encryption = key.map(|key| dovecot_encryption(&key, "zstd")).unwrap_or_default();
+        let config = self.write_dovecot_config(&layout, &encryption)?;
         create_empty(&self.dir.join("dovecot"))?;
 
         let mut dovecot =

@@ -120,7 +120,7 @@ pub(super) struct Message {
     pub(super) is_held: bool,
     /// Whether a retention rule keeps it, even if it is removed.
     pub(super) is_retained: bool,
-    /// Whether Dovecot has had it in a store. Roost does not reclaim the space of those.
+    /// Whether Dovecot has had it in a dbox, whose space Roost does not reclaim.
     pub(super) was_with_dovecot: bool,
     pub(super) fate: Fate,
     /// The outage that has lasted ever since it was sent.
@@ -225,6 +225,15 @@ impl Model {
     fn late_fate(&self, owner: PersonId) -> Fate {
         let is_replicated = self.rules.replicated.select(&self.people[owner].address());
         if is_replicated { Fate::Survived } else { Fate::SurvivedLocally }
+    }
+
+    /// Records that `roost account undelete` has brought the person back.
+    pub(super) fn undelete(&mut self, person: PersonId) {
+        self.people[person].account = Account::Live;
+        self.people[person].can_return = false;
+        for message in self.mail_of(person).filter(|message| message.fate == Fate::Deleted) {
+            message.fate = Fate::Untouched;
+        }
     }
 
     /// Call it before a name gets a user or an account. The name's deleted accounts are then out of reach.

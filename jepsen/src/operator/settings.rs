@@ -23,14 +23,13 @@ pub(super) struct SiteSettings {
     /// Unset for a site that did not take over from Dovecot.
     pub(super) layout: Option<Layout>,
     pub(super) rules: Rules,
-    /// Whether `mail.keep_deleted` is set.
-    pub(super) keeps_deleted: bool,
+    pub(super) keep_deleted: Option<&'static str>,
 }
 
 impl Settings {
     pub(super) fn pick(rng: &mut SeedRng) -> Self {
         let rules = Rules::pick(rng);
-        let keeps_deleted = rng.once_in(2);
+        let keep_deleted = rng.once_in(2).then_some("7d");
         let mut sites = [(); 2].map(|()| SiteSettings {
             nodes: 1,
             format: FILE_FORMATS[rng.index(FILE_FORMATS.len())],
@@ -38,7 +37,7 @@ impl Settings {
             is_standby: false,
             layout: None,
             rules,
-            keeps_deleted,
+            keep_deleted,
         });
 
         if rng.once_in(5) {

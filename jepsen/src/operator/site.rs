@@ -175,8 +175,8 @@ impl Site {
             None => format!("root = \"{dir}/mail\"\nformat = \"{format}\"\n"),
         };
         keys += &format!("alternative = \"{dir}/alternative\"\n");
-        if self.settings.keeps_deleted {
-            keys += "keep_deleted = \"7d\"\n";
+        if let Some(period) = self.settings.keep_deleted {
+            keys += &format!("keep_deleted = \"{period}\"\n");
         }
 
         if let Some(newest) = self.keys.clone().next_back() {

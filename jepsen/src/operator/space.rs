@@ -7,16 +7,22 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use testkit::wait;
 
+use super::audit::{POLL_INTERVAL, list_accounts};
 use super::clients::TEXT_PREFIX;
 use super::model::{Account, MessageId};
 use super::run::Run;
-use super::site::Site;
+use super::site::{PATIENCE, Site};
 use crate::site::node::faketime;
 
 /// Longer than removed mail stays, and less than what Roost takes for a wrong clock.
 pub(super) const LATER_S: u32 = 600;
+/// A `mail.keep_deleted` that has passed by then.
+const SHORT_PERIOD: &str = "300s";
+/// What follows the local part in the name of a deleted account that is kept.
+pub(super) const DELETED_MARK: &str = "~deleted-";
 
 /// The sites' clocks stay ahead afterwards.
 pub(super) fn check(run: &mut Run) -> Result<()> {
@@ -51,11 +57,22 @@ fn purge_later(run: &mut Run) -> Result<()> {
     }
     for site in &mut run.sites {
         site.clock_ahead_s = LATER_S;
+        site.settings.keep_deleted = site.settings.keep_deleted.map(|_| SHORT_PERIOD);
         site.start()?;
     }
 
+    for site in &run.sites {
+        wait_for_destruction(site, DELETED_MARK)?;
+    }
     run.audit_and_pause()?;
     run.sites.iter().try_for_each(|site| site.roost("purge -A").map(drop))
+}
+
+/// Waits until the site lists no account with this text in its name.
+pub(super) fn wait_for_destruction(site: &Site, text: &str) -> Result<()> {
+    let is_gone = || list_accounts(site).is_ok_and(|users| !users.iter().any(|user| user.contains(text)));
+    wait::until_every(POLL_INTERVAL, PATIENCE, || is_gone().then_some(()))
+        .with_context(|| format!("space: {} still lists an account with {text}", site.name()))
 }
 
 /// The messages in each file.

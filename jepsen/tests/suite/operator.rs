@@ -43,3 +43,62 @@ fn two_destroyed_sites_return_with_their_uids_from_a_backup_in_s3() -> anyhow::R
 fn a_site_that_is_well_outlives_any_member_whatever_the_operator_has_changed() -> anyhow::Result<()> {
     run(&Options { machines: true, ..options(3, testkit::size("ROOST_OPERATOR_STEPS", 3, 12)) })
 }
+
+/// Takes only these actions. The seed is fixed, because they need its configuration.
+fn run_actions(seed: u64, steps: u64, actions: &str) -> anyhow::Result<()> {
+    let actions = actions.split(',').map(str::to_owned).collect();
+    run(&Options { seed: Some(seed), actions, ..options(seed, steps) })
+}
+
+fn has_dovecot() -> bool {
+    Kind::Dovecot.missing().inspect(|why| testkit::skip(why)).is_none()
+}
+
+#[test]
+#[ignore = "soak: each step waits for two audits"]
+fn a_store_around_the_home_outlives_its_former_domain() -> anyhow::Result<()> {
+    run_actions(163, 6, "rename-domain,hold,delete-former,remove-directories")
+}
+
+#[test]
+#[ignore = "soak: each step waits for an audit"]
+fn an_account_is_still_replicated_after_a_rename_out_of_the_pattern() -> anyhow::Result<()> {
+    run_actions(65, 3, "rename-domain,audit")
+}
+
+#[test]
+#[ignore = "soak: a refusal takes until the cut is noticed"]
+fn an_account_keeps_semi_require_after_a_rename_out_of_the_pattern() -> anyhow::Result<()> {
+    run_actions(35, 2, "rename-domain,cut")
+}
+
+#[test]
+#[ignore = "soak: it restarts a cluster twice"]
+fn a_cluster_whose_state_is_reverted_keeps_its_mail_and_uids() -> anyhow::Result<()> {
+    run_actions(22, 1, "revert-state")
+}
+
+#[test]
+#[ignore = "soak: it needs three restarts and MinIO"]
+fn a_trial_copy_deletes_no_objects() -> anyhow::Result<()> {
+    if testkit::storage::minio_program().is_none() {
+        return Ok(());
+    }
+    run_actions(30, 1, "trial-copy")
+}
+
+#[test]
+#[ignore = "soak: it switches between the servers three times"]
+fn a_site_goes_back_to_dovecot_and_switches_again() -> anyhow::Result<()> {
+    if !has_dovecot() {
+        return Ok(());
+    }
+    run_actions(32, 1, "go-back")?;
+    run_actions(32, 1, "start-dovecot")
+}
+
+#[test]
+#[ignore = "soak: each step waits for two audits"]
+fn a_deleted_account_returns_until_it_is_destroyed() -> anyhow::Result<()> {
+    run_actions(5, 5, "delete,undelete,delete-now")
+}

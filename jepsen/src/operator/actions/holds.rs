@@ -63,5 +63,8 @@ pub(super) fn cross_with_deletion(run: &mut Run) -> Result<Step> {
 
     run.sites[other(site)].roost(&format!("hold set {} --reason lawsuit", person.address()))?;
     run.model().hold_mail(person.id);
-    users::delete_at(run, &person, site)
+    users::delete_at(run, &person, site)?;
+    // The held mail goes to a kept account.
+    run.model().people[person.id].can_return = false;
+    Ok(Step::Taken)
 }

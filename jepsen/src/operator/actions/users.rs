@@ -11,6 +11,7 @@ use crate::operator::model::{Account, Person, address};
 use crate::operator::names::{FreeName, Leftover};
 use crate::operator::run::{Outage, Run, Target};
 use crate::operator::site::{SiteId, other};
+use crate::operator::space::{DELETED_MARK, wait_for_destruction};
 
 pub(super) fn add(run: &mut Run) -> Result<Step> {
     let name = run.names.fresh();
@@ -149,6 +150,66 @@ pub(super) fn delete(run: &mut Run) -> Result<Step> {
     delete_at(run, &person, site)
 }
 
+/// Destroys an account at once. It may be one that was deleted before, and is kept.
+pub(super) fn delete_now(run: &mut Run) -> Result<Step> {
+    let kept = pick_deleted(run);
+    let Target { person, site } = match kept {
+        Some(person) => {
+            run.audit()?;
+            Target { person, site: run.pick_active_site() }
+        }
+        None => match run.pick_target(|person| !person.is_protected()) {
+            Some(target) => target,
+            None => return Ok(Step::NotApplicable),
+        },
+    };
+
+    let command = format!("account delete {} --yes --now", person.address());
+    if person.account == Account::Live {
+        remove_user(run, &person)?;
+        delete_with(run, &person, site, &command, Leftover::Nothing)?;
+    } else {
+        run.sites[site].roost(&command)?;
+    }
+    run.model().people[person.id].can_return = false;
+
+    // All people with a domain of their own have the same local part.
+    if person.own_domain().is_none() {
+        let kept_name = format!("{}{DELETED_MARK}", person.name);
+        run.sites.iter().try_for_each(|site| wait_for_destruction(site, &kept_name))?;
+    }
+    Ok(Step::Taken)
+}
+
+/// Brings a deleted account back, and its user before or after the command.
+pub(super) fn undelete(run: &mut Run) -> Result<Step> {
+    let Some(person) = pick_deleted(run) else { return Ok(Step::NotApplicable) };
+    run.audit_and_pause()?;
+    run.names.freed.retain(|free| free.name != person.name);
+
+    let site = run.pick_active_site();
+    let add_user = |run: &Run| {
+        run.edit_users(&format!("add {} again", person.name), |people| people[person.id].has_left = false)
+    };
+    if run.rng.once_in(2) {
+        add_user(run)?;
+    }
+    run.sites[site].roost(&format!("account undelete {}", person.address()))?;
+    run.model().undelete(person.id);
+    add_user(run)?;
+
+    run.clients.resume();
+    run.visit(person.id, &[Task::Read, Task::Deliver])?;
+    run.audit()?;
+    Ok(Step::Taken)
+}
+
+fn pick_deleted(run: &mut Run) -> Option<Person> {
+    let mut people = run.model().people.clone();
+    people.retain(|person| person.can_return);
+    run.rng.pick(&people).cloned()
+}
+
 /// Deletes a user as a panel does, with `rm -rf`, and runs the command afterwards.
 pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
     let Some(Target { person, site }) =
@@ -158,7 +219,9 @@ pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
     };
 
     run.sites[site].remove_home(&person.address())?;
-    delete_at(run, &person, site)
+    delete_at(run, &person, site)?;
+    run.model().people[person.id].can_return = false;
+    Ok(Step::Taken)
 }
 
 pub(super) fn delete_domain(run: &mut Run) -> Result<Step> {
@@ -200,6 +263,8 @@ fn delete_with(
     run.model().begin_deletion(person.id, site);
     let reply = run.sites[site].roost(command)?;
     run.model().people[person.id].account = Account::Deleted;
+    run.model().people[person.id].can_return =
+        run.sites[site].settings.keep_deleted.is_some() && leftover == Leftover::Nothing;
 
     free_name(run, person, site, &reply, leftover);
     Ok(())

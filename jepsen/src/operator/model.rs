@@ -236,6 +236,13 @@ impl Model {
         }
     }
 
+    /// Each site keeps the files of deleted accounts by itself, and does not get them again.
+    pub(super) fn lose_deleted_accounts(&mut self) {
+        for person in &mut self.people {
+            person.can_return = false;
+        }
+    }
+
     /// Call it before a name gets a user or an account. The name's deleted accounts are then out of reach.
     pub(super) fn give_out(&mut self, name: &str) {
         for person in self.people.iter_mut().filter(|person| person.name == name) {

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, bail};
 use testkit::wait;
 
-use super::audit::{POLL_INTERVAL, list_accounts};
+use super::audit::{Exports, POLL_INTERVAL};
 use super::clients::TEXT_PREFIX;
 use super::model::{Account, MessageId};
 use super::run::Run;
@@ -21,8 +21,6 @@ use crate::site::node::faketime;
 pub(super) const LATER_S: u32 = 600;
 /// A `mail.keep_deleted` that has passed by then.
 const SHORT_PERIOD: &str = "300s";
-/// What follows the local part in the name of a deleted account that is kept.
-pub(super) const DELETED_MARK: &str = "~deleted-";
 
 /// The sites' clocks stay ahead afterwards.
 pub(super) fn check(run: &mut Run) -> Result<()> {
@@ -35,20 +33,31 @@ pub(super) fn check(run: &mut Run) -> Result<()> {
 
     for site in run.sites.iter().filter(|site| !site.settings.is_encrypted) {
         let kept = run.export_all(site)?;
-        let unused = stored(site)?.into_iter().filter(|file| !file.iter().any(|id| kept.contains(*id)));
 
-        let model = run.model();
-        // What a hold has kept may stay for `mail.hold`.
-        let is_due = |id: &MessageId| {
-            let message = &model.messages[*id];
-            let owner = &model.people[message.owner];
-            let is_adopted = message.was_with_dovecot && owner.account == Account::Live;
-            !owner.was_held && !is_adopted
-        };
-        let surplus: Vec<String> = unused.flatten().filter(is_due).map(|id| model.describe(id)).collect();
-        ensure!(surplus.is_empty(), "space: {} still stores {}", site.name(), surplus.join("; "));
+        // Deleted accounts expire in the background.
+        let is_tidy = || surplus(run, site, &kept).is_ok_and(|surplus| surplus.is_empty()).then_some(());
+        if wait::until_every(POLL_INTERVAL, PATIENCE, is_tidy).is_none() {
+            bail!("space: {} still stores {}", site.name(), surplus(run, site, &kept)?.join("; "));
+        }
     }
     Ok(())
+}
+
+/// Describes the messages that should have left the site.
+fn surplus(run: &Run, site: &Site, kept: &Exports) -> Result<Vec<String>> {
+    let unused = stored(site)?.into_iter().filter(|file| !file.iter().any(|id| kept.contains(*id)));
+
+    let model = run.model();
+    let is_due = |id: &MessageId| {
+        let message = &model.messages[*id];
+        let owner = &model.people[message.owner];
+        let is_adopted = message.was_with_dovecot && owner.account == Account::Live;
+        // What a hold has kept may stay for `mail.hold`. A hold on a name also keeps its deleted accounts.
+        let is_name_held = model.people.iter().any(|person| person.is_held && person.name == owner.name);
+        let is_held = owner.was_held || (owner.account == Account::Deleted && is_name_held);
+        !is_held && !is_adopted
+    };
+    Ok(unused.flatten().filter(is_due).map(|id| model.describe(id)).collect())
 }
 
 fn purge_later(run: &mut Run) -> Result<()> {
@@ -61,18 +70,8 @@ fn purge_later(run: &mut Run) -> Result<()> {
         site.start()?;
     }
 
-    for site in &run.sites {
-        wait_for_destruction(site, DELETED_MARK)?;
-    }
     run.audit_and_pause()?;
     run.sites.iter().try_for_each(|site| site.roost("purge -A").map(drop))
-}
-
-/// Waits until the site lists no account with this text in its name.
-pub(super) fn wait_for_destruction(site: &Site, text: &str) -> Result<()> {
-    let is_gone = || list_accounts(site).is_ok_and(|users| !users.iter().any(|user| user.contains(text)));
-    wait::until_every(POLL_INTERVAL, PATIENCE, || is_gone().then_some(()))
-        .with_context(|| format!("space: {} still lists an account with {text}", site.name()))
 }
 
 /// The messages in each file.
@@ -87,11 +86,18 @@ fn stored(site: &Site) -> Result<Vec<BTreeSet<MessageId>>> {
     Ok(found)
 }
 
-/// Skips uploads and what is set aside, which stay longer, and the files that vanish meanwhile.
+/// Whether a directory's files stay for longer: uploads, and what is set aside for `mail.hold`.
+fn stays_longer(directory: &Path) -> bool {
+    let is_aside = directory.parent().is_some_and(|parent| parent.ends_with(".roost/aside"));
+    let is_deleted_account = directory.extension().is_some_and(|extension| extension == "account");
+    directory.ends_with(".roost/jmap") || (is_aside && !is_deleted_account)
+}
+
+/// Skips the files that vanish meanwhile.
 fn search(directory: &Path, found: &mut Vec<BTreeSet<MessageId>>) -> Result<()> {
     for entry in fs::read_dir(directory).into_iter().flatten() {
         let path = entry?.path();
-        if path.is_dir() && !path.ends_with(".roost/aside") && !path.ends_with(".roost/jmap") {
+        if path.is_dir() && !stays_longer(&path) {
             search(&path, found)?;
         } else if let Ok(content) = fs::read(&path) {
             let content = String::from_utf8_lossy(&content);

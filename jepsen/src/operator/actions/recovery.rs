@@ -42,6 +42,7 @@ pub(super) fn restore_site(run: &mut Run) -> Result<Step> {
     let Some(backup) = run.backup.take() else { return Ok(Step::NotApplicable) };
     run.audit_and_pause()?;
 
+    run.model().lose_deleted_accounts();
     let site = &mut run.sites[backup.site];
     site.stop()?;
     site.note("restore the volumes");
@@ -76,11 +77,13 @@ pub(super) fn delete_while_lost(run: &mut Run) -> Result<Step> {
 
     users::delete(run)?;
     users::recreate(run)?;
+    run.model().lose_deleted_accounts();
     outages::end_outage(run)?;
     refill(run, id)
 }
 
 pub(super) fn empty_site(run: &mut Run, id: SiteId) -> Result<()> {
+    run.model().lose_deleted_accounts();
     let site = &mut run.sites[id];
     site.stop()?;
     site.note("empty the volumes");

@@ -2,7 +2,7 @@
 //!
 //! The user database changes before or after the command, and mail arrives in between.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::Step;
@@ -11,7 +11,6 @@ use crate::operator::model::{Account, Person, address};
 use crate::operator::names::{FreeName, Leftover};
 use crate::operator::run::{Outage, Run, Target};
 use crate::operator::site::{SiteId, other};
-use crate::operator::space::{DELETED_MARK, wait_for_destruction};
 
 pub(super) fn add(run: &mut Run) -> Result<Step> {
     let name = run.names.fresh();
@@ -173,30 +172,25 @@ pub(super) fn delete_now(run: &mut Run) -> Result<Step> {
     }
     run.model().people[person.id].can_return = false;
 
-    // All people with a domain of their own have the same local part.
-    if person.own_domain().is_none() {
-        let kept_name = format!("{}{DELETED_MARK}", person.name);
-        run.sites.iter().try_for_each(|site| wait_for_destruction(site, &kept_name))?;
+    run.audit_and_pause()?;
+    let undelete = format!("account undelete {}", person.address());
+    for site in &run.sites {
+        let status = site.attempt(&undelete)?.status;
+        ensure!(!status.success(), "space: `roost {undelete}` still succeeds at {}", site.name());
     }
+    run.clients.resume();
     Ok(Step::Taken)
 }
 
-/// Brings a deleted account back, and its user before or after the command.
 pub(super) fn undelete(run: &mut Run) -> Result<Step> {
     let Some(person) = pick_deleted(run) else { return Ok(Step::NotApplicable) };
     run.audit_and_pause()?;
     run.names.freed.retain(|free| free.name != person.name);
 
     let site = run.pick_active_site();
-    let add_user = |run: &Run| {
-        run.edit_users(&format!("add {} again", person.name), |people| people[person.id].has_left = false)
-    };
-    if run.rng.once_in(2) {
-        add_user(run)?;
-    }
+    run.edit_users(&format!("add {} again", person.name), |people| people[person.id].has_left = false)?;
     run.sites[site].roost(&format!("account undelete {}", person.address()))?;
     run.model().undelete(person.id);
-    add_user(run)?;
 
     run.clients.resume();
     run.visit(person.id, &[Task::Read, Task::Deliver])?;

@@ -2,7 +2,7 @@
 //!
 //! The user database changes before or after the command, and mail arrives in between.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::Step;
@@ -189,7 +189,11 @@ pub(super) fn undelete(run: &mut Run) -> Result<Step> {
 
     let site = run.pick_active_site();
     run.edit_users(&format!("add {} again", person.name), |people| people[person.id].has_left = false)?;
-    run.sites[site].roost(&format!("account undelete {}", person.address()))?;
+    // A site may refuse if the other has more of the mail.
+    let command = format!("account undelete {}", person.address());
+    if let Err(refusal) = run.sites[site].roost(&command) {
+        run.sites[other(site)].roost(&command).with_context(|| format!("after {refusal:#}"))?;
+    }
     run.model().undelete(person.id);
 
     run.clients.resume();

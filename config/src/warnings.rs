@@ -37,6 +37,7 @@ impl Config {
         let mut periods = vec![
             ("mail.hold".to_owned(), self.mail.hold),
             ("mail.hold_expunged".to_owned(), self.mail.hold_expunged),
+            ("mail.keep_deleted".to_owned(), self.mail.keep_deleted),
         ];
         for (index, mailbox) in self.mail.mailbox.iter().enumerate() {
             periods.push((format!("mail.mailbox[{index}].autoexpunge"), mailbox.autoexpunge));

@@ -7,6 +7,7 @@ mod account_names;
 pub mod coding;
 mod entry;
 pub mod home_copy;
+mod interim;
 mod name_history;
 mod record;
 mod row;
@@ -18,6 +19,7 @@ mod table;
 mod tests;
 
 pub use entry::{Entry, Placement};
+pub use interim::InterimMail;
 pub use record::{
     AccountRecord, AccountRef, Creation, Deletion, DeletionCause, Generation, Naming, NamingCause,
     with_suffix,

@@ -18,6 +18,8 @@ const EARLY_USE_US: u64 = 7 * 24 * 3600 * 1_000_000;
 
 /// See [`AccountRecord::hand_back`].
 const HANDED_BACK: &str = "~handed-back";
+/// See [`AccountRecord::make_deletion_final`].
+const FINAL: &str = "~final";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountRecord {
@@ -102,6 +104,11 @@ impl Deletion {
     /// Whether the user has only gone back to another server, with an export of the mail.
     pub fn is_hand_back(&self) -> bool {
         matches!(&self.users[..], [name] if name.as_str() == HANDED_BACK)
+    }
+
+    /// Whether no site may keep the files of this generation, or of an earlier one, for an undelete.
+    pub fn is_final(&self) -> bool {
+        self.users.iter().any(|name| name.as_str() == FINAL)
     }
 }
 
@@ -207,6 +214,21 @@ impl AccountRecord {
         if let Some(deletion) = self.deletions.pop_last() {
             self.deletions.insert(Deletion { users, ..deletion });
         }
+    }
+
+    /// Makes the last deletion [final](Deletion::is_final). It must have its users, and must not be stored yet.
+    ///
+    /// The format has no field for this, so the deletion frees one more name, which no user has.
+    pub fn make_deletion_final(&mut self) {
+        if let Some(mut deletion) = self.deletions.pop_last() {
+            deletion.users.extend(UserName::parse(FINAL, None));
+            self.deletions.insert(deletion);
+        }
+    }
+
+    /// Whether a final deletion covers this generation.
+    pub fn is_finally_deleted(&self, generation: Generation) -> bool {
+        self.deletions.iter().any(|deletion| deletion.is_final() && deletion.of >= generation)
     }
 
     /// Ends the current generation for a user who goes back to another server. `exported` is what went along.

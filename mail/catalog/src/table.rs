@@ -30,6 +30,8 @@ pub struct Table {
     accented: BTreeSet<(UserName, u32)>,
     /// The accounts that exist only to keep mail.
     kept: BTreeSet<u32>,
+    /// The accounts for which [`AccountRecord::interim_mail`] has a result.
+    interim: BTreeSet<u32>,
     pub(crate) freed: FreedNames,
     pending: BTreeSet<AccountId>,
     digests: [u64; SHARDS],
@@ -56,6 +58,7 @@ impl Default for Table {
             names_version: 0,
             accented: BTreeSet::new(),
             kept: BTreeSet::new(),
+            interim: BTreeSet::new(),
             freed: FreedNames::default(),
             pending: BTreeSet::new(),
             digests: [0; SHARDS],
@@ -144,6 +147,11 @@ impl Table {
     /// The accounts named `LOCAL~kept-…`, which have mail that no user can reach.
     pub fn kept(&self) -> impl Iterator<Item = Entry> {
         self.kept.iter().map(|row| self.unpack(*row))
+    }
+
+    /// The accounts that a former name has got before the user database knew of the rename.
+    pub fn interim(&self) -> impl Iterator<Item = Entry> {
+        self.interim.iter().map(|row| self.unpack(*row))
     }
 
     /// The accounts that were last seen in this home, which has the form of [`crate::Placement::home`].
@@ -263,6 +271,11 @@ impl Table {
             self.kept.insert(row);
         } else {
             self.kept.remove(&row);
+        }
+        if entry.record.interim_mail().is_some() {
+            self.interim.insert(row);
+        } else {
+            self.interim.remove(&row);
         }
 
         if entry.is_deletion_pending() || entry.is_rename_pending() {

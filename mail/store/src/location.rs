@@ -4,8 +4,8 @@
 //! alternative storage. Paths inside the home are stored as relative paths.
 //!
 //! Invariants:
-//! - An account that has had mail keeps its original store, even if the configuration changes. Only `ALT=`
-//!   follows the configuration.
+//! - An account that has had mail keeps its store, even if the configuration changes. Only `ALT=` follows the
+//!   configuration.
 //! - A store outside a home belongs to the first account that claims it. Other accounts start without it.
 //! - The location file is durable before the account's first journal record.
 
@@ -132,6 +132,19 @@ impl Claimant<'_> {
         }
         Ok(is_ours)
     }
+}
+
+/// Changes the paths in a home's location file to what `moved` returns for them.
+pub fn rewrite(fs: &dyn Fs, home: &Path, moved: &dyn Fn(&Path) -> PathBuf) -> Result<()> {
+    let found = Home::recognise(fs, home)?;
+    let Some(before) = found.configured_store() else { return Ok(()) };
+
+    let alternative = before.alternative.as_deref().map(moved);
+    let after = Location { root: moved(&before.root), alternative, ..before.clone() };
+    if after == *before {
+        return Ok(());
+    }
+    publish(fs, &found.roost_dir(), LOCATION, text(home, &after).as_bytes())
 }
 
 /// The name of the file that holds the claim to a store.

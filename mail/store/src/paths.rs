@@ -6,7 +6,7 @@
 //! ROOT/.roost/ballast         reserved space, released when the volume is full
 //! ROOT/.roost/alternative     the alternative volume that mail was last moved to
 //! ALTERNATIVE/.roost/site     the site that owns the alternative volume
-//! ROOT/.roost/stores/         accounts' claims on stores outside homes (path built by the node)
+//! ROOT/.roost/stores/         accounts' claims on places outside their homes
 //! ROOT/.roost/owners/         the uid of each account that has its own (path built by the node)
 //! ROOT/.roost/bucket/         the token of the site's claim to its objects
 //! ROOT/.roost/catalog/        the account catalog
@@ -14,7 +14,7 @@
 //! ROOT/.roost/holds/          a copy of each legal hold
 //! ROOT/.roost/removals/       the progress of deletions
 //! ROOT/.roost/transfers/      mail on its way from a deleted account to another
-//! ROOT/.roost/aside/          files of deleted accounts that could not be read
+//! ROOT/.roost/aside/          files of deleted accounts that are kept
 //! HOME/Maildir/               a Maildir store (or HOME itself, if that is a Maildir)
 //! HOME/Maildir.roost/         the Maildir of a converted account whose adopted dbox is named Maildir
 //! HOME/mdbox/, HOME/sdbox/    an mdbox or sdbox store
@@ -271,6 +271,10 @@ pub fn deleted(root: &Path) -> PathBuf {
 
 pub fn bucket_claim(root: &Path) -> PathBuf {
     root.join(".roost").join("bucket")
+}
+
+pub fn claims(root: &Path) -> PathBuf {
+    root.join(".roost").join("stores")
 }
 
 pub fn holds(root: &Path) -> PathBuf {

@@ -16,6 +16,7 @@ use crate::admin::revocation::EndAppSessions;
 use crate::admin::sessions::{KickUser, ListSessions};
 use crate::admin::sites::{DemoteSite, PauseReplication, RetryReplication, RoleChange};
 use crate::admin::top::ListBusiest;
+use crate::admin::undelete::UndeleteAccount;
 use crate::admin::undo::UndoRemovals;
 use crate::admin::{AccountOperation, ErrorKind, wire};
 use crate::cli::Cli;
@@ -51,7 +52,9 @@ fn account_operations_travel_as_their_commands() {
     check(for_ada(GetQuota), "quota get -- ada");
     check(for_ada(RecalcQuota), "quota recalc -- ada");
     check(for_ada(MergeAccount { into: "grace".to_owned() }), "account merge -- ada grace");
-    check(for_ada(DeleteAccount), "account delete --yes -- ada");
+    check(for_ada(DeleteAccount { now: false }), "account delete --yes -- ada");
+    check(for_ada(DeleteAccount { now: true }), "account delete --yes --now -- ada");
+    check(for_ada(UndeleteAccount { accept_loss: true }), "account undelete --accept-loss -- ada");
     check(for_ada(RenameAccount { new_name: text(), dry_run: false }), "account rename -- ada -x");
     check(for_ada(MarkRestored), "account restored -- ada");
     check(for_ada(ReportLoss), "account accept-loss --dry-run -- ada");

@@ -459,7 +459,6 @@ fn assemble(
         create_at_location: config.mail.create_at_location,
         personal_scripts: config.sieve.personal.clone(),
         usage_reports: UsageReports::new(&config.quota, &mut dicts, &fs, programs(WARNING_TIMEOUT)),
-        claims: config.mail.root.join(".roost/stores"),
         caches: caches::directory(&*fs, &config.node.state_dir)?,
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
         metrics: Arc::clone(&metrics),

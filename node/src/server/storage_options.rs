@@ -38,6 +38,7 @@ pub(super) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStora
         attribute_file: config.mail.attribute_file.clone(),
         name_escape: name_escape(config),
         deletes_missing_homes: config.mail.missing_home == config::MissingHome::Delete,
+        keep_deleted: config.mail.keep_deleted.length,
         prefers_objects: config.mail.format == config::MailFormat::Objects,
         retention: config.retention.0.clone(),
         holds: store::paths::holds(&config.mail.root),

@@ -78,6 +78,9 @@ section! {
         /// How long deleted mailboxes and the messages of a mass removal are retained for `roost undo`. They use
         /// space on the volume but do not count towards the quota. "0s" disables retention.
         hold: MailPeriod = MailPeriod::of(Duration::from_hours(7 * 24)),
+        /// How long `roost account undelete` can bring a deleted account back. Its mail uses space for this long.
+        /// With "0s", a deletion destroys the mail at once.
+        keep_deleted: MailPeriod = MailPeriod::of(Duration::ZERO),
         /// How long expunged messages are retained for `roost undelete`. If users download and delete their
         /// mail, all of it uses space for this long. When the volume is nearly full, an account's retained
         /// messages are removed the next time it is used. "0s" disables retention.

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use journal::{JournalItem, JournalListing, ReadError};
-use model::{AccountId, Epoch, MailboxId, ModSeq};
+use model::{AccountId, AccountState, Epoch, MailboxId, ModSeq};
 use nfs_compat::Fs;
 use store::body::Body;
 use store::dovecot::StoreKind;
@@ -25,6 +25,7 @@ use crate::owner::state::AccountImage;
 use crate::snapshot::{MessageView, Snapshot};
 
 pub struct OfflineAccount {
+    pub state: Arc<AccountState>,
     pub snapshot: Arc<Snapshot>,
     /// The number of files that other programs added to the Maildir since its last scan. They are not
     /// messages yet.
@@ -76,7 +77,8 @@ impl OfflineAccount {
             None => format::of_account(fs, &home, StoreKind::Maildir, Epoch::from_u64(0))?,
         };
         let unnamed = count_unscanned(&*format, &snapshot)?;
-        Ok(Some(Self { snapshot, unnamed, facts: JournalFacts::of(&image), format }))
+        let facts = JournalFacts::of(&image);
+        Ok(Some(Self { state: Arc::new(image.state), snapshot, unnamed, facts, format }))
     }
 
     /// Whether new mail goes to a Maildir.
@@ -86,7 +88,12 @@ impl OfflineAccount {
 
     /// Opens a message's body.
     pub fn open(&self, mailbox: MailboxId, message: &MessageView) -> nfs_compat::Result<Body> {
-        self.format.open(mailbox, &message.base)
+        self.open_base(mailbox, &message.base)
+    }
+
+    /// Opens a body by the base in its entry's header.
+    pub fn open_base(&self, mailbox: MailboxId, base: &str) -> nfs_compat::Result<Body> {
+        self.format.open(mailbox, base)
     }
 }
 

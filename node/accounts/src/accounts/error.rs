@@ -26,7 +26,7 @@ pub enum AccountError {
     #[error("the account is still arriving from another site: try again later")]
     Arriving,
     #[error(
-        "the account is being restored from a backup; if that was interrupted, repeat `roost restore`, \
+        "the account is being restored; if that was interrupted, repeat `roost restore` or `roost account undelete`, \
          or give up by emptying .roost/restoring in mail.root"
     )]
     Restoring,
@@ -84,6 +84,14 @@ pub enum AccountError {
     StoredElsewhere { recorded: PathBuf, wanted: PathBuf },
     #[error("{home} is the home of another account: see `roost account list`")]
     HomeTaken { home: PathBuf },
+    #[error(
+        "{place} belongs to the account of {holder}: run `roost account relocate {holder}`, or choose another place"
+    )]
+    PlaceTaken { place: PathBuf, holder: String },
+    #[error("{place} is missing: mount its volume. If you have moved it, move it back")]
+    PlaceMissing { place: PathBuf },
+    #[error("the name has mail again")]
+    HasMail,
     #[error("the account is in {from}, and {to} exists already: move that one away")]
     HomeExists { from: PathBuf, to: PathBuf },
     #[error("the account is not in {home}: restore it first")]
@@ -146,6 +154,7 @@ impl AccountError {
                 | Self::DeletedHome { .. }
                 | Self::OtherServer { .. }
                 | Self::StoredElsewhere { .. }
+                | Self::PlaceTaken { .. }
                 | Self::Home(_)
                 | Self::Journal(_)
                 | Self::Fs(_)

@@ -107,8 +107,6 @@ pub struct RegistryContext {
     pub create_at_location: bool,
     pub personal_scripts: Option<config::PersonalScripts>,
     pub usage_reports: Option<quota::reports::UsageReports>,
-    /// Directory that records which account owns each store outside a home.
-    pub claims: PathBuf,
     /// Directory of the field caches, in the node's own `state_dir`.
     pub caches: PathBuf,
     /// Interval between rescans of selected mailboxes for external changes. With 0, they are rescanned only

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use auth::{ListedUser, UserRange, UserRecord};
@@ -13,7 +14,9 @@ use serde::Serialize;
 use super::listing::FoundUser;
 use super::users::TargetUser;
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
+use crate::accounts::homes::places::Place;
 use crate::context::NodeContext;
+use crate::volume::io_pool::IoKind;
 
 /// Few enough to leave the user database's connections to logins.
 const LOOKUPS_AT_ONCE: usize = 4;
@@ -34,6 +37,15 @@ pub struct AccountEntry {
     pub used: bool,
     /// False if no user database leads to the account, and null if the lookup has failed.
     pub has_user: Option<bool>,
+    /// Where this site has files of the account, starting with its home. Null if they cannot be read.
+    pub places: Option<Vec<AccountPlace>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct AccountPlace {
+    /// One of home, store, alternative, mbox, attachments and indexes.
+    pub kind: &'static str,
+    pub path: String,
 }
 
 pub struct AccountList {
@@ -100,7 +112,7 @@ impl ListAccounts {
         let Some(FoundUser { record, has_user }) = context.find_listed(listed).await? else {
             return Ok(None);
         };
-        let entry = AccountEntry::of(&context.running, &record, has_user.ok());
+        let entry = AccountEntry::of(&context.running, &record, has_user.ok()).await;
         if record.user == listed.user {
             return Ok(Some(entry));
         }
@@ -127,10 +139,10 @@ impl AccountEntry {
         let record = context.find_user(name).await?;
         let found = context.running.services.auth.lookup(record.user.as_str()).await;
         let has_user = found.ok().map(|found| found.is_some_and(|found| found.account == record.account));
-        Ok(Self::of(&context.running, &record, has_user))
+        Ok(Self::of(&context.running, &record, has_user).await)
     }
 
-    fn of(running: &NodeContext, record: &UserRecord, has_user: Option<bool>) -> Self {
+    async fn of(running: &NodeContext, record: &UserRecord, has_user: Option<bool>) -> Self {
         let id = account_id(&record.account);
         let (bucket, subkey) = crate::accounts::witness::key(id);
         Self {
@@ -139,8 +151,27 @@ impl AccountEntry {
             home: running.services.homes.home(record).ok().map(|home| home.display().to_string()),
             used: running.locking.known_witness(bucket, &subkey).is_some(),
             has_user,
+            places: places_of(running, record).await,
         }
     }
+}
+
+async fn places_of(running: &NodeContext, record: &UserRecord) -> Option<Vec<AccountPlace>> {
+    let directory = Arc::clone(&running.services.directory);
+    let entry = directory.catalog.read().entry(&record.account);
+    let places = match directory.known_places(&entry) {
+        Some(places) => places,
+        None => {
+            let load = directory.load_of(&entry);
+            let read =
+                running.services.threads.run_for(&load, IoKind::Site, move || directory.places(&entry));
+            read.await.ok()?.ok()?
+        }
+    };
+
+    let describe =
+        |Place { kind, path }| AccountPlace { kind: kind.name(), path: path.display().to_string() };
+    Some(places.into_iter().map(describe).collect())
 }
 
 /// Refuses a standby and an alias.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use account::handle::AccountHandle;
 use async_trait::async_trait;
 use auth::UserRecord;
-use catalog::{DeletionCause, Entry};
+use catalog::{DeletionCause, Entry, InterimMail};
 use model::VersionVector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,8 +14,10 @@ use super::accounts::check_changeable;
 use super::users::{TargetUser, UserLookup};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::accounts::error::AccountError;
-use crate::accounts::removal::{DeletionOrder, Removed};
+use crate::accounts::removal::proof::HomeSource;
+use crate::accounts::removal::{DeletionOrder, DeletionScope, RemovalOutcome, Removed};
 use crate::services::lifecycle::AccountAdminError;
+use crate::services::lifecycle::interim::is_recent;
 use crate::services::lifecycle::transit::InTransit;
 use crate::time;
 
@@ -24,16 +26,26 @@ const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
 /// How long a merge waits for the mail to arrive.
 const MERGE_WAIT: Duration = Duration::from_secs(20);
 
-#[derive(Serialize)]
-pub struct DeleteAccount;
-
 #[derive(Serialize, Deserialize, JsonSchema)]
+pub struct DeleteAccount {
+    /// Destroy the mail at once, also that of earlier deletions, although mail.keep_deleted is set
+    #[serde(default)]
+    pub now: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct AccountDeleted {
     pub user: String,
     pub deleted: bool,
     /// The sites that will delete the account as soon as they can.
     pub pending_sites: Vec<String>,
-    /// Why each of those has not confirmed.
+    /// True if `account undelete` can bring the account back at this site.
+    #[serde(default)]
+    pub kept: bool,
+    /// Describes each place with mail that the deletion has left, because it belongs to another account.
+    #[serde(default)]
+    pub left: Vec<String>,
+    /// Why each pending site has not confirmed.
     #[serde(skip)]
     pub reasons: Vec<String>,
 }
@@ -51,10 +63,15 @@ impl AccountOperation for DeleteAccount {
         let failed = |error| failure(record, error);
         services.refresh_catalog().await.map_err(failed)?;
 
+        let entry = services.directory.catalog.read().entry(&record.account);
+        check_name(context, user, &entry).await?;
+        if !self.now {
+            services.review_interim(&entry.record).await.map_err(AdminError::try_again)?;
+            check_no_interim_mail(context, record).await?;
+        }
+
         let before = services.directory.catalog.read().entry(&record.account);
         let was_deleted = !before.record.deletions.is_empty();
-        check_name(context, user, &before).await?;
-
         if before.is_deletion_pending() {
             match services.settle(&record.account).await {
                 // The command confirms that the home or the store is gone.
@@ -70,10 +87,23 @@ impl AccountOperation for DeleteAccount {
         if !is_repeat {
             prepare(context, record).await.map_err(failed)?;
         }
-        let order = DeletionOrder::new(before.record.generation(), DeletionCause::Command);
-        let removed = services.remove_account(record.clone(), Some(order)).await.map_err(failed)?;
-        let deleted = announce(context, record).await;
+        let scope = if self.now { DeletionScope::Final } else { DeletionScope::Usual };
+        if scope == DeletionScope::Usual {
+            complete_for_undelete(context, record).await.map_err(failed)?;
+        }
 
+        let order = DeletionOrder::command(before.record.generation(), scope);
+        let RemovalOutcome { removed, left } =
+            services.remove_account(record.clone(), Some(order)).await.map_err(failed)?;
+        let mut deleted = announce(context, record).await;
+        deleted.kept = removed == Removed::Kept;
+        deleted.left = left.iter().map(ToString::to_string).collect();
+
+        if left.iter().any(|place| place.holder.is_none()) {
+            return Err(
+                AdminError::new(ErrorKind::Data, deleted.left.join("; ")).for_user(record.user.as_str())
+            );
+        }
         if is_repeat
             && removed == Removed::Nothing
             && !before.is_deletion_pending()
@@ -88,7 +118,9 @@ impl AccountOperation for DeleteAccount {
 
 /// Fails as [`DeleteAccount`] would, but changes nothing.
 #[derive(Serialize)]
-pub struct CheckDeletion;
+pub struct CheckDeletion {
+    pub now: bool,
+}
 
 #[async_trait]
 impl AccountOperation for CheckDeletion {
@@ -100,6 +132,9 @@ impl AccountOperation for CheckDeletion {
         let record = &user.record;
         let entry = services.directory.catalog.read().entry(&record.account);
         check_name(context, user, &entry).await?;
+        if !self.now {
+            check_no_interim_mail(context, record).await?;
+        }
 
         if entry.record.exists() {
             let account = context.open(record).await?.account;
@@ -107,12 +142,7 @@ impl AccountOperation for CheckDeletion {
                 return Err(failure(record, AccountError::Protected(why)));
             }
         }
-        Ok(AccountDeleted {
-            user: record.user.to_string(),
-            deleted: false,
-            pending_sites: Vec::new(),
-            reasons: Vec::new(),
-        })
+        Ok(AccountDeleted { user: record.user.to_string(), ..AccountDeleted::default() })
     }
 }
 
@@ -162,9 +192,53 @@ async fn check_name(context: &AdminContext, user: &TargetUser, entry: &Entry) ->
     Err(AdminError::new(ErrorKind::Data, why))
 }
 
+/// Refuses a former name while its account has mail of the renamed user.
+async fn check_no_interim_mail(context: &AdminContext, user: &UserRecord) -> Result<(), AdminError> {
+    let directory = &context.running.services.directory;
+    let record = directory.catalog.read().entry(&user.account).record;
+    let renamed = directory.catalog.read().predecessor(&record);
+    let is_interim = record.interim_mail() == Some(InterimMail::OfRenamedUser) && is_recent(&record);
+    let Some(renamed) = renamed.filter(|_| is_interim) else { return Ok(()) };
+    if context.open(user).await?.snapshot()?.messages == 0 {
+        return Ok(());
+    }
+
+    let old = &user.user;
+    let new = renamed.name();
+    let why = format!(
+        "{old} has got mail since it was renamed to {new}. Change the user database and run `roost account relocate {new}`, \
+         or add --now to destroy that mail"
+    );
+    Err(AdminError::new(ErrorKind::Data, why))
+}
+
+/// Opening a store that only a name leads to would make it the account's.
+async fn may_open(context: &AdminContext, user: &UserRecord) -> Result<bool, AccountError> {
+    let services = &context.running.services;
+    let entry = services.directory.catalog.read().entry(&user.account);
+    Ok(entry.record.exists() || services.home_source(&entry, user).await? != HomeSource::Name)
+}
+
+/// Takes in what other programs have written, because an undelete reads only the journal.
+async fn complete_for_undelete(context: &AdminContext, user: &UserRecord) -> Result<(), AccountError> {
+    let services = &context.running.services;
+    if !services.registry.storage().keep_deleted.is_zero()
+        && may_open(context, user).await?
+        && services.has_account(user).await?
+        && let Ok(account) = services.open_replica(user).await
+    {
+        // A damaged account must be deleted too.
+        let _ = account.rescan().await;
+    }
+    Ok(())
+}
+
 /// Gets what the reachable peer sites have, and refuses a protected account before its sessions are ended.
-async fn prepare(context: &AdminContext, user: &UserRecord) -> Result<(), AccountError> {
+pub(super) async fn prepare(context: &AdminContext, user: &UserRecord) -> Result<(), AccountError> {
     let replicator = &context.running.replicator;
+    if !may_open(context, user).await? {
+        return Ok(());
+    }
     let account = match context.running.services.unopened(user).await {
         Err(AccountError::Unsettled(_)) => return Ok(()),
         account => account?,
@@ -181,13 +255,19 @@ async fn prepare(context: &AdminContext, user: &UserRecord) -> Result<(), Accoun
     Ok(())
 }
 
-async fn announce(context: &AdminContext, user: &UserRecord) -> AccountDeleted {
+pub(super) async fn announce(context: &AdminContext, user: &UserRecord) -> AccountDeleted {
     let unconfirmed = context.running.replicator.announce(&user.account).await;
     let (pending_sites, reasons) = unconfirmed.into_iter().map(|(site, why)| (site, why.to_string())).unzip();
-    AccountDeleted { user: user.user.to_string(), deleted: true, pending_sites, reasons }
+    AccountDeleted {
+        user: user.user.to_string(),
+        deleted: true,
+        pending_sites,
+        reasons,
+        ..AccountDeleted::default()
+    }
 }
 
-fn failure(user: &UserRecord, error: AccountError) -> AdminError {
+pub(super) fn failure(user: &UserRecord, error: AccountError) -> AdminError {
     let kind = if matches!(error, AccountError::Protected(_)) {
         ErrorKind::NotPermitted
     } else {
@@ -244,13 +324,13 @@ impl AccountOperation for MergeAccount {
         }
 
         let order = DeletionOrder::new(account.generation(), DeletionCause::Merged { into: into.current() });
-        let removed =
+        let outcome =
             services.remove_account(from.clone(), Some(order)).await.map_err(|error| failure(from, error))?;
         tracing::info!(target: replication::AUDIT, user = from.user.as_str(), into = target.user.as_str(), "account merged");
 
         let complete = services.wait_for_transfers(account.id, MERGE_WAIT).await.unwrap_or(false);
         let AccountDeleted { user, pending_sites, .. } = announce(context, from).await;
-        if removed == Removed::SetAside {
+        if outcome.removed == Removed::SetAside {
             let why =
                 format!("{user} was merged without some unreadable mail; its files are in .roost/aside");
             return Err(AdminError::new(ErrorKind::Data, why));

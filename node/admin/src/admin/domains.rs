@@ -32,6 +32,7 @@ pub struct RenameDomain {
 pub struct DeleteDomain {
     pub domain: String,
     pub dry_run: bool,
+    pub now: bool,
 }
 
 #[derive(Default, Serialize)]
@@ -106,9 +107,9 @@ impl SiteOperation for DeleteDomain {
         let delete = |user: TargetUser| {
             async move {
                 let deleted = if self.dry_run {
-                    context.at_owner(&user, &CheckDeletion).await?
+                    context.at_owner(&user, &CheckDeletion { now: self.now }).await?
                 } else {
-                    context.at_owner(&user, &DeleteAccount).await?
+                    context.at_owner(&user, &DeleteAccount { now: self.now }).await?
                 };
                 Ok(Outcome::Changed { new_name: None, pending_sites: deleted.pending_sites })
             }

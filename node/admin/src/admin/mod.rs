@@ -47,6 +47,7 @@ pub mod sessions;
 pub mod sites;
 pub mod sync;
 pub mod top;
+pub mod undelete;
 pub mod undo;
 pub mod users;
 pub mod wire;

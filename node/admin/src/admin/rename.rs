@@ -110,7 +110,10 @@ impl Rename<'_> {
         let home = services.homes.home(self.old).map_err(AdminError::try_again)?;
         let fs = services.fs_of(self.old);
         let is_taken = !services.directory.in_home(&home).is_empty();
-        if !is_taken && !services.threads.run_command(move || is_vacant(&*fs, &home)).await?? {
+        let has_files = !services.threads.run_command(move || is_vacant(&*fs, &home)).await??
+            || services.has_account(self.old).await.map_err(AdminError::try_again)?
+                && !self.entry().record.exists();
+        if !is_taken && has_files {
             services.open_replica(self.old).await.map_err(AdminError::try_again)?;
         }
         Ok(())

@@ -6,7 +6,7 @@ use replication::evidence::PeerEvidence;
 use super::NodeContext;
 use super::report::{LAG_S_MAX, LinkReport};
 use super::verdict::{HealthFinding, HealthLevel, SET_CLOCKS, SKEW_S_MAX};
-use crate::services::lifecycle::leftovers::MisplacedHomes;
+use crate::services::lifecycle::leftovers::MisplacedAccounts;
 
 const FIX_LISTING: &str =
     "Check iterate_query, or iterate_filter, iterate_attrs and the directory's size limit.";
@@ -51,11 +51,12 @@ impl NodeContext {
                 format!("a deleted account could not be read, and is kept in {}", directory.display());
             findings.push(HealthFinding::new(HealthLevel::Degraded, reason, CLEAR_ASIDE));
         }
-        if let Some(MisplacedHomes { count, first_user, first_home }) = leftovers.misplaced {
+        if let Some(MisplacedAccounts { count, first_user, first_place }) = leftovers.misplaced {
             let others = if count > 1 { format!(", as do {} more", count - 1) } else { String::new() };
             let reason = format!(
-                "the home of {first_user} lies under a former name, in {}{others}",
-                first_home.display()
+                "the {} of {first_user} lies under a former name, in {}{others}",
+                first_place.kind.description(),
+                first_place.path.display()
             );
             findings.push(HealthFinding::new(HealthLevel::Degraded, reason, RELOCATE));
         }

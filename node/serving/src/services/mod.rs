@@ -32,8 +32,8 @@ use userdb::dict::DictUser;
 
 use crate::accounts::admission::rollback_check::IfArriving;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::Homes;
 use crate::accounts::homes::directory::AccountDirectory;
-use crate::accounts::homes::{Homes, files};
 use crate::accounts::quota::Quotas;
 use crate::accounts::{Account, Registry};
 use crate::cluster::departures::Departures;
@@ -164,6 +164,8 @@ impl Services {
         roots.retain(|root| self.directory.in_home(root).is_empty());
 
         let fs = self.fs_of(record);
+        let directory = Arc::clone(&self.directory);
+        let id = entry.record.id();
         let was_deleted = entry.applied > 0;
         let has_files = move || {
             let has_mbox = mbox.is_some_and(|mbox| {
@@ -174,7 +176,7 @@ impl Services {
                 }
             });
             // A name can be too long for a path.
-            has_mbox || files::of_account(&*fs, &roots).is_ok_and(|files| !files.is_empty())
+            has_mbox || directory.sort_files(&*fs, &roots, id).is_ok_and(|files| !files.free.is_empty())
         };
         Ok(self.threads.run_command(has_files).await?)
     }
@@ -232,11 +234,15 @@ impl Services {
     pub fn open<'a>(&'a self, record: &'a UserRecord) -> BoxFuture<'a, Result<Arc<Account>, AccountError>> {
         Box::pin(async move {
             self.registry.replicator().await_catalogs().await?;
+            self.check_freed_name(record).await?;
             let account = self.unopened(record).await?;
             account.check_not_restoring().await?;
             self.check_not_in_transit(account.id)?;
 
             let account = self.open_registered(record, account, None).await?;
+            self.mark_if_interim(&account).await?;
+            // The user database may have changed during the opening.
+            self.check_freed_name(record).await?;
             account.agree_on_mailboxes(IfArriving::Refuse).await?;
             // A restore may have begun during those waits.
             account.check_not_restoring().await?;
@@ -252,6 +258,7 @@ impl Services {
     ) -> BoxFuture<'a, Result<Arc<Account>, AccountError>> {
         Box::pin(async move {
             let account = self.open_replica(record).await?;
+            self.mark_if_interim(&account).await?;
             account.agree_on_mailboxes(IfArriving::Proceed).await?;
             Ok(account)
         })

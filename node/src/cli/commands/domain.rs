@@ -12,7 +12,7 @@ use crate::cli::output::Context;
 pub(crate) enum DomainCommand {
     /// Rename each account of a domain, at all sites
     ///
-    /// This is `account rename` for each account. The homes move once the user database has the new names. The
+    /// This is `account rename` for each account. Their files move once the user database has the new names. The
     /// command can be repeated after a failure.
     Rename(RenameArgs),
     /// Delete each account of a domain with all its mail, at all sites
@@ -34,9 +34,12 @@ pub(crate) struct RenameArgs {
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
     domain: String,
-    /// Confirm that the mail should be permanently deleted
+    /// Confirm that the mail should be deleted
     #[arg(long, required_unless_present = "dry_run")]
     yes: bool,
+    /// Destroy the mail at once, although mail.keep_deleted is set
+    #[arg(long)]
+    now: bool,
     /// Only show what would be deleted, and what would be refused
     #[arg(long)]
     dry_run: bool,
@@ -47,8 +50,8 @@ pub(crate) async fn run(context: &Context, command: DomainCommand) -> Result<Exi
         DomainCommand::Rename(RenameArgs { old, new, dry_run }) => {
             RenameDomain { old, new, dry_run }.run(context).await?
         }
-        DomainCommand::Delete(DeleteArgs { domain, dry_run, .. }) => {
-            DeleteDomain { domain, dry_run }.run(context).await?
+        DomainCommand::Delete(DeleteArgs { domain, dry_run, now, .. }) => {
+            DeleteDomain { domain, dry_run, now }.run(context).await?
         }
     };
     context.respond(text(&report), json!(report)).await?;

@@ -29,6 +29,7 @@ use crate::admin::sites::{
     RetryReplication, RoleChange,
 };
 use crate::admin::top::ListBusiest;
+use crate::admin::undelete::UndeleteAccount;
 use crate::admin::undo::UndoRemovals;
 use crate::admin::{AccountOperation as _, AdminError, SiteOperation as _};
 
@@ -83,7 +84,9 @@ fn account_routes() -> Vec<ApiRoute> {
     vec![
         get("/accounts/{user}", "Get an account").for_helpdesk().handler(ListAccounts::COMMAND, account),
         delete("/accounts/{user}", "Delete an account's mail at all sites; the user database is not changed")
-            .account(|NoParameters {}| Ok(DeleteAccount)),
+            .account(|delete: DeleteAccount| Ok(delete)),
+        post("/accounts/{user}/undelete-account", "Bring a deleted account back at all sites")
+            .account(|undelete: UndeleteAccount| Ok(undelete)),
         post("/accounts/{user}/merge", "Move an account's mail into another account, and delete it")
             .account(|merge: MergeAccount| Ok(merge)),
         post("/accounts/{user}/rename", "Give an account to another user name")

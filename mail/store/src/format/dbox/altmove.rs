@@ -335,6 +335,11 @@ pub fn recorded_alternative(fs: &Arc<dyn Fs>, root: &Path) -> Result<Option<Path
     StorageTiers::new(Arc::clone(fs), root.to_owned()).alternative()
 }
 
+/// Records that the directory on the alternative volume of the store at `root` has been renamed.
+pub fn record_alternative(fs: &dyn Fs, root: &Path, directory: &Path) -> Result<()> {
+    publish(fs, root, ALTERNATIVE_FILE, &[directory.as_os_str().as_bytes(), b"\n"].concat())
+}
+
 /// The marker that pairs a store with its directory on the alternative volume.
 pub fn marker(fs: &dyn Fs, directory: &Path) -> Result<Option<Vec<u8>>> {
     match fs.read(&directory.join(MARK), NOTE_BYTES_MAX) {

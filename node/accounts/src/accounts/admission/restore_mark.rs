@@ -1,4 +1,4 @@
-//! Defers the logins and deliveries of an account until a restore has put all of it back.
+//! Defers the logins and deliveries of an account until a restore or an undelete has put all of it back.
 //!
 //! A client that saw it empty or partial would discard its cache. The mark is a file in `ROOT/.roost/restoring`, so it
 //! binds all nodes and outlasts a crash.
@@ -31,6 +31,13 @@ impl AccountDirectory {
         self.root().join(".roost/restoring")
     }
 
+    /// Blocking.
+    pub fn is_restoring(&self, account: AccountKey) -> nfs_compat::Result<bool> {
+        let mark = self.restore_marks().join(account.to_string());
+        self.fs.revalidate(&mark)?;
+        self.fs.exists(&mark)
+    }
+
     /// Marks accounts that this site does not have yet. Blocking.
     pub fn queue_restores(&self, accounts: &[AccountKey]) -> nfs_compat::Result<()> {
         let directory = self.restore_marks();
@@ -48,7 +55,7 @@ impl AccountDirectory {
 impl Account {
     /// Reads the mark only until it has been found absent once.
     pub async fn check_not_restoring(&self) -> Result<(), AccountError> {
-        if !self.shared.directory.has_backups {
+        if !self.shared.directory.has_backups && self.generation() == 0 {
             return Ok(());
         }
 

@@ -64,13 +64,6 @@ impl AccountDirectory {
         self.default_home(name).filter(|home| self.relative(home) != placement.home)
     }
 
-    /// The accounts for which [`Self::due_home`] has a result. The cost grows with the number of renames.
-    pub fn misplaced_accounts(&self) -> Vec<Entry> {
-        let names: Vec<UserName> = self.catalog.read().renamed_names().cloned().collect();
-        let entries = names.iter().map(|name| self.catalog.read().named(name));
-        entries.filter(|entry| self.due_home(entry).is_some()).collect()
-    }
-
     /// The key's home, if an account that this site has not stored yet must begin there and not in its name's. Blocking.
     pub(super) fn interim_home(&self, own: &Entry) -> Result<Option<PathBuf>, AccountError> {
         let record = &own.record;
@@ -82,7 +75,9 @@ impl AccountDirectory {
         }
 
         let first_of_name = self.catalog.read().entry(record.name());
-        let is_blocked = self.is_occupied(&by_name)? || self.has_unadopted_store(&first_of_name)?;
+        let is_blocked = self.is_occupied(&by_name)?
+            || self.other_holder(&by_name, record.id())?.is_some()
+            || self.has_unadopted_store(&first_of_name)?;
         Ok((is_blocked && !self.is_occupied(&by_key)?).then_some(by_key))
     }
 

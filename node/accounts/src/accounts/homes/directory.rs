@@ -42,13 +42,15 @@ pub struct AccountDirectory {
     pub loads: HomeLoads,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
-    /// Whether `backup.to` is set. Otherwise no account waits for a restore.
+    /// Whether `backup.to` is set. Otherwise only a deleted account can be waiting for its mail.
     pub(crate) has_backups: bool,
     pub(super) homes: Homes,
     pub(super) location: Option<MailLocation>,
     pub(super) monitor: Arc<VolumeMonitor>,
     /// `mail.root` without `..` and symbolic links.
-    real_root: PathBuf,
+    pub(super) real_root: PathBuf,
+    /// Has the [claims](super::claims).
+    pub(super) claims: PathBuf,
     old_notes: Mutex<OldNotes>,
 }
 
@@ -67,6 +69,7 @@ impl AccountDirectory {
             owners: FileOwners::new(config, Arc::clone(&fs)),
             monitor,
             real_root: std::fs::canonicalize(root).unwrap_or_else(|_| root.clone()),
+            claims: store::paths::claims(root),
             old_notes: Mutex::new(OldNotes::new(Arc::clone(&fs), root)),
             fs,
         };

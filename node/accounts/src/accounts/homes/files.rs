@@ -5,7 +5,6 @@
 use std::path::{Path, PathBuf};
 
 use nfs_compat::{Fs, Result};
-use store::paths::Home;
 
 /// The directories that Roost creates in a home: the journal's first, then the stores.
 pub const ROOST_DIRS: [&str; 9] = [
@@ -22,7 +21,8 @@ pub const ROOST_DIRS: [&str; 9] = [
 /// The directories at the root of a Maildir or a dbox.
 const STORE: [&str; 5] = ["cur", "new", "tmp", "mailboxes", "storage"];
 /// Name prefixes of a store's other files.
-const STORE_PREFIXES: [&str; 5] = ["dovecot", "courier", "roost-mailbox", "maildirsize", "subscriptions"];
+const STORE_PREFIXES: [&str; 7] =
+    ["dovecot", "courier", "roost-mailbox", "maildirsize", "maildirfolder", "subscriptions", "dbox-alt-root"];
 
 /// Lists the names in a directory. A missing directory is treated as empty.
 pub fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
@@ -32,17 +32,14 @@ pub fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
     }
 }
 
-/// The directories that can hold an account's files, with its home first.
-pub(crate) fn roots(home: &Home) -> Vec<PathBuf> {
-    let stated = home
-        .configured_store()
-        .into_iter()
-        .flat_map(|at| std::iter::once(at.root.clone()).chain(at.alternative.clone()));
-    std::iter::once(home.home().to_owned()).chain(stated).collect()
+/// Whether a store or Roost's own files can have this name, in a home or in the root of a store.
+pub(in crate::accounts) fn is_store_name(name: &str) -> bool {
+    ROOST_DIRS.contains(&name) || STORE.contains(&name) || name == "mail"
 }
 
-/// The account's files and directories in these roots, with the journal first. None lies inside another.
-pub fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>> {
+/// The files and directories in these roots that look like an account's, with the journal first. None lies inside
+/// another. The first root is the home. [`super::claims`] says whose they are.
+pub(super) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let mut paths: Vec<PathBuf> = Vec::new();
     for root in roots {
         if paths.iter().any(|path| root.starts_with(path)) {

@@ -3,22 +3,26 @@
 //! Invariants:
 //! - Only the owner resolves the location. The first result is recorded in the home (`store::location`).
 //! - An account is not opened while its recorded store is missing.
+//! - An account never begins with a store that another one [holds](super::claims).
 //! - An account that has had mail keeps its store. One that never had any is reinitialized when the location
 //!   names another store.
 
 use std::sync::atomic::Ordering;
 
 use account::{Owner, Request, Scan, Setup, Snapshot};
+use catalog::Entry;
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
-use store::dovecot::Location;
+use store::dovecot::{HOME_STORES, Location};
 use store::location::{Claimant, ConfiguredLocation};
 use store::paths::Home;
 
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::caches;
-use crate::accounts::homes::files::{ROOST_DIRS, SetAside};
+use crate::accounts::homes::claims::HeldPlace;
+use crate::accounts::homes::files::{ROOST_DIRS, SetAside, is_store_name};
 use crate::accounts::homes::placement::HomeState;
+use crate::accounts::homes::relocation::is_vacant;
 use crate::accounts::{Account, now};
 use crate::time;
 
@@ -35,6 +39,9 @@ impl Account {
         if is_new && entry.record.is_handed_back() && !self.may_adopt.load(Ordering::Acquire) {
             return Err(AccountError::NotAdopted);
         }
+        if is_new {
+            self.check_home_unheld()?;
+        }
         self.shares.is_new.fetch_or(is_new && entry.applied == 0, Ordering::Relaxed);
         let foreign = if is_new { self.store_to_adopt()? } else { None };
         if state != HomeState::Used {
@@ -42,7 +49,11 @@ impl Account {
         }
 
         match self.configured_location() {
-            Ok(Some(configured)) => {
+            Ok(Some(configured)) if is_new && self.is_held_elsewhere(&configured)? => {}
+            Ok(Some(mut configured)) => {
+                if self.awaits_relocation(&entry, &home, &configured)? {
+                    configured.alternative = None;
+                }
                 if (self.location.mail.is_some() || self.shared.create_at_location)
                     && home.configured_store().is_none()
                     && is_new
@@ -60,6 +71,7 @@ impl Account {
         }
 
         home.check_mounted(fs)?;
+        self.claim_new_store(&entry, &home, state)?;
         // A deleted user's indexes and lists outlive the store, and are not for the name's next user.
         if let Some(store) = foreign.filter(|_| entry.applied == 0 || entry.record.follows_hand_back()) {
             self.attach_side_files(&store, &home)?;
@@ -68,12 +80,85 @@ impl Account {
         Ok(home)
     }
 
+    /// Fails if the home is or has the store of another account, as it can after that one was renamed.
+    pub(in crate::accounts) fn check_home_unheld(&self) -> Result<(), AccountError> {
+        let is_store = |name: &str| name != ".roost" && is_store_name(name);
+        self.shared.directory.check_unheld(&*self.fs, self.home(), self.id, &is_store)
+    }
+
+    /// Whether another account holds the configured store, so that this one starts without it.
+    fn is_held_elsewhere(&self, configured: &ConfiguredLocation) -> Result<bool, AccountError> {
+        let root = &configured.root;
+        if HOME_STORES.iter().any(|name| self.home().join(name) == *root) {
+            return Ok(false);
+        }
+
+        // A store whose folders are plain directories would show any other that lies in it.
+        let may_be_folder = |name: &str| !name.starts_with('.') && !is_store_name(name);
+        let directory = &self.shared.directory;
+        let held = match directory.other_holder(root, self.id)? {
+            Some(holder) => Some(HeldPlace { path: root.clone(), holder }),
+            None => directory.held_in(&*self.fs, root, self.id, &may_be_folder)?,
+        };
+        let Some(HeldPlace { path, holder }) = held else { return Ok(false) };
+
+        tracing::warn!(
+            user = self.user,
+            store = %path.display(),
+            holder = directory.holder_name(holder),
+            "mail.location names the store of another account; this account starts without it"
+        );
+        Ok(true)
+    }
+
+    /// Whether `ALT=` names another directory only because of a rename, which has yet to move the files.
+    fn awaits_relocation(
+        &self,
+        entry: &Entry,
+        home: &Home,
+        configured: &ConfiguredLocation,
+    ) -> Result<bool, AccountError> {
+        let Some(noted) = home.configured_store().and_then(|store| store.alternative.as_ref()) else {
+            return Ok(false);
+        };
+        Ok(configured.alternative.as_ref().is_some_and(|wanted| wanted != noted)
+            && entry.record.former_names(entry.applied).next().is_some()
+            && !is_vacant(&*self.fs, noted)?)
+    }
+
+    /// Claims the store of a new account, and one that the operator has moved and written into the location file.
+    fn claim_new_store(&self, entry: &Entry, home: &Home, state: HomeState) -> Result<(), AccountError> {
+        let directory = &self.shared.directory;
+        let Some(store) = home.configured_store() else { return Ok(()) };
+        let before =
+            entry.stored().and_then(|placement| placement.store.as_ref()).map(|root| self.home().join(root));
+        // A user with a uid of her own can write the location file.
+        let has_moved =
+            before.as_ref().is_some_and(|before| *before != store.root) && !directory.owners.is_per_user();
+        if state != HomeState::New && !has_moved {
+            return Ok(());
+        }
+
+        let places = std::iter::once(&store.root).chain(&store.alternative);
+        for path in places.filter(|path| !path.starts_with(self.home())) {
+            if let Some(holder) = directory.other_holder(path, self.id)? {
+                return Err(directory.place_taken(HeldPlace { path: path.clone(), holder }));
+            }
+            self.claimant().claim(path)?;
+        }
+
+        if let Some(before) = before.filter(|_| has_moved) {
+            directory.release_claim(&before, self.id)?;
+        }
+        Ok(())
+    }
+
     fn configured_location(&self) -> Result<Option<ConfiguredLocation>, AccountError> {
         self.location.configured_store(self.shared.location.as_ref(), &self.user).map_err(AccountError::from)
     }
 
     pub(in crate::accounts) fn claimant(&self) -> Claimant<'_> {
-        Claimant { account: self.id, fs: &*self.shared.fs, claims: &self.shared.claims }
+        self.shared.directory.claimant(self.id)
     }
 
     pub fn home(&self) -> &std::path::Path {
@@ -100,7 +185,11 @@ impl Account {
         let fs = &*self.fs;
         let claimant = self.claimant();
         match self.configured_location() {
-            Ok(Some(configured)) if configured.is_unused(fs, home, &claimant).unwrap_or(false) => {
+            Ok(Some(configured))
+                if configured.find(fs).is_ok_and(|found| found.is_some())
+                    && !self.is_held_elsewhere(&configured).unwrap_or(true)
+                    && configured.is_unused(fs, home, &claimant).unwrap_or(false) =>
+            {
                 // Another program may have delivered into the old store.
                 owner
                     .commit(now(), vec![Request::Scan(Scan::Messages { mailbox: None })])
@@ -181,9 +270,15 @@ impl Account {
         if let Some(other) = account.filter(|account| *account != self.id) {
             return Err(AccountError::ForeignHome { home: home.clone(), other });
         }
+        if account.is_none() {
+            self.check_home_unheld()?;
+        }
+
         let found = match self.configured_location() {
-            Ok(Some(configured)) => configured.apply(fs, home, &self.claimant()),
-            Ok(None) | Err(_) => Home::recognise(fs, home),
+            Ok(Some(configured)) if account.is_none() && !self.is_held_elsewhere(&configured)? => {
+                configured.apply(fs, home, &self.claimant())
+            }
+            Ok(_) | Err(_) => Home::recognise(fs, home),
         };
         found.map_err(AccountError::from)
     }
@@ -199,7 +294,7 @@ impl Account {
     }
 }
 
-pub(in crate::accounts) fn has_never_had_mail(snapshot: &Snapshot) -> bool {
+pub fn has_never_had_mail(snapshot: &Snapshot) -> bool {
     let mut views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let has_hidden_mail = snapshot.pending_uids > 0 || !snapshot.unadopted.is_empty();
     snapshot.messages == 0 && !has_hidden_mail && views.all(|view| view.uid_next == Uid::FIRST)

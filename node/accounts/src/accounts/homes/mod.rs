@@ -2,20 +2,23 @@
 
 mod alternative;
 pub mod caches;
+pub mod claims;
 mod default_home;
 pub mod directory;
 pub mod files;
 pub mod foreign_store;
+mod former_names;
 pub mod journal_scan;
 mod last_version;
 mod linked_store;
 pub mod loads;
-pub(super) mod location;
+pub mod location;
 pub mod notes;
 pub mod old_notes;
 pub mod other_server;
 pub mod owners;
 mod placement;
+pub mod places;
 pub(super) mod presence;
 pub mod relocation;
 pub mod resolve;

@@ -1,35 +1,285 @@
-//! Moves the home of a renamed account. All functions block.
+//! Moves the places of a renamed account to where its present name belongs. All functions block.
 //!
-//! Invariant: the move is one rename. If a crash keeps it from being recorded, a lookup finds the account in either
-//! place.
+//! Invariants:
+//! - Each move is one rename. A lookup finds a home in either place.
+//! - Any other place is claimed under its new path before it moves, and released under the old one last. A repeat can
+//!   therefore tell a move that a crash has kept from being recorded from a volume that is not mounted.
 
 use std::path::{Path, PathBuf};
 
 use auth::UserRecord;
 use catalog::{Entry, Placement};
+use model::AccountId;
 use nfs_compat::{EntryKind, Error, Fs};
 
+use super::AccountLocation;
+use super::claims::HeldPlace;
 use super::directory::AccountDirectory;
-use super::files::ROOST_DIRS;
+use super::files::{ROOST_DIRS, names};
+use super::places::{Place, PlaceKind, record_move};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 
 /// How far below a home other users' stores are looked for.
 const STORE_DEPTH: u32 = 4;
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    pub kind: PlaceKind,
+    pub from: PathBuf,
+    pub to: PathBuf,
+}
+
+impl Move {
+    /// Where a path is afterwards.
+    fn apply_to(&self, path: &Path) -> PathBuf {
+        match path.strip_prefix(&self.from) {
+            Ok(below) => self.to.iter().chain(below).collect(),
+            Err(_) => path.to_owned(),
+        }
+    }
+}
+
+/// What one account needs to follow its name.
+pub struct Relocation {
+    entry: Entry,
+    /// What the user database says of the account's name. Without a user, the paths only get the present name.
+    named: Option<UserRecord>,
+    /// Where the home is afterwards.
+    home: PathBuf,
+    /// The first one takes the home along, if that moves at all.
+    pub moves: Vec<Move>,
+}
+
 impl AccountDirectory {
-    /// Where an account that is in `home` belongs, according to its new name's entry.
-    pub fn wanted_home(&self, named: &UserRecord, home: &Path) -> Result<PathBuf, AccountError> {
+    /// Changes nothing.
+    pub fn plan_relocation(
+        &self,
+        account: &Account,
+        entry: Entry,
+        named: Option<UserRecord>,
+    ) -> Result<Relocation, AccountError> {
+        let home = account.home();
+        if self.journal_in(home)? != Some(account.id) {
+            return Err(AccountError::HomeMissing { home: home.to_owned() });
+        }
+
+        let mut wanted = self.wanted_location(&entry, named.as_ref(), home)?;
+        if self.relative(&wanted.home) == self.relative(home) {
+            wanted.home = home.to_owned();
+        }
+        let places = self.places_at(&entry, &account.location)?;
+        let mut plan = Relocation { entry, named, home: wanted.home.clone(), moves: Vec::new() };
+
+        if wanted.home != home {
+            let stores = places.iter().filter(|place| place.kind == PlaceKind::Store);
+            let mut around = stores.filter_map(|store| self.move_of(&plan, store, &wanted));
+            let first = around.find(|store| store.apply_to(home) == wanted.home);
+            plan.moves.push(first.unwrap_or(Move {
+                kind: PlaceKind::Home,
+                from: home.to_owned(),
+                to: wanted.home.clone(),
+            }));
+        }
+
+        for Place { kind, path } in places.into_iter().filter(|place| place.kind != PlaceKind::Home) {
+            let path = plan.moves.iter().fold(path, |path, earlier| earlier.apply_to(&path));
+            let Some(step) = self.move_of(&plan, &Place { kind, path }, &wanted) else { continue };
+            let is_unused = kind == PlaceKind::AdoptedAlternative
+                && !account.fs.exists(&step.from)?
+                && !account.fs.exists(&step.to)?;
+            if !is_unused {
+                plan.moves.push(step);
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Where an account that is in `home` belongs.
+    fn wanted_location(
+        &self,
+        entry: &Entry,
+        named: Option<&UserRecord>,
+        home: &Path,
+    ) -> Result<AccountLocation, AccountError> {
+        let Some(named) = named else {
+            let is_default = entry.stored().is_some_and(|placement| placement.is_default_home);
+            let wanted =
+                if is_default { self.due_home(entry) } else { Some(self.under_present_name(entry, home)) };
+            return Ok(AccountLocation {
+                home: wanted.unwrap_or_else(|| home.to_owned()),
+                ..AccountLocation::default()
+            });
+        };
+
         let field = named.home.clone().or_else(|| self.implied_home(&named.account));
         let location = self.homes.location(&UserRecord { home: field, ..named.clone() })?;
         if !home.starts_with(&location.home) || home == location.home {
-            return Ok(location.home);
+            return Ok(location);
         }
+
         // This is one of several stores below a home.
         let store = location.configured_store(self.location.as_ref(), named.user.as_str())?;
-        Ok(store.map_or_else(|| home.to_owned(), |store| store.root))
+        Ok(AccountLocation { home: store.map_or_else(|| home.to_owned(), |store| store.root), ..location })
     }
 
+    /// A place moves because of the name, and not because the settings have changed since the account got it.
+    fn move_of(&self, plan: &Relocation, place: &Place, wanted: &AccountLocation) -> Option<Move> {
+        let respelled = self.under_present_name(&plan.entry, &place.path);
+        let has_settings = plan.named.is_some() || place.kind == PlaceKind::Alternative;
+        let user = plan.named.as_ref().map_or(plan.entry.user(), |named| &named.user);
+        let configured = self.configured_path(place, wanted, user).filter(|_| has_settings);
+
+        let to = match configured {
+            _ if place.kind.is_borrowed() => return None,
+            _ if place.path.starts_with(&wanted.home) => configured.filter(|path| *path == respelled)?,
+            _ if respelled == place.path && !plan.entry.is_rename_pending() => return None,
+            Some(path) if !path.starts_with(&wanted.home) => path,
+            Some(_) | None => respelled,
+        };
+        (self.relative(&to) != self.relative(&place.path)).then(|| Move {
+            kind: place.kind,
+            from: place.path.clone(),
+            to,
+        })
+    }
+
+    /// The place that another account has to leave first.
+    pub fn obstacle(&self, plan: &Relocation) -> Result<Option<HeldPlace>, AccountError> {
+        let own = plan.entry.record.id();
+        for Move { to, .. } in &plan.moves {
+            let occupant = self.in_home(to).iter().map(|entry| entry.record.id()).find(|other| *other != own);
+            let holder = occupant.or(self.other_holder(to, own)?);
+            if let Some(holder) = holder.filter(|holder| self.catalog.read().is_stored(*holder)) {
+                return Ok(Some(HeldPlace { path: to.clone(), holder }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Carries out a plan and records the result. The account must be closed, unless nothing moves.
+    ///
+    /// If the home cannot move, nothing does. Any other place that cannot move stays in use where it is.
+    pub fn relocate(&self, account: &Account, plan: &Relocation) -> Result<(), AccountError> {
+        let mut location = account.location.clone();
+        let mut outcome = Ok(());
+        for step in &plan.moves {
+            let has_home = location.home.starts_with(&step.from);
+            if has_home && step.apply_to(&location.home) != plan.home {
+                let why = std::io::Error::other("the home is inside it, and does not move along");
+                outcome = outcome.and(Err(Error::new("move", &step.from, why).into()));
+                continue;
+            }
+
+            match self.move_place(account, &plan.entry, &location, step) {
+                Ok(()) => location.home = step.apply_to(&location.home),
+                Err(error) if has_home => return Err(error),
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+        }
+
+        self.confirm(plan, &location.home)?;
+        outcome
+    }
+
+    /// `location` has the home before the step.
+    fn move_place(
+        &self,
+        account: &Account,
+        entry: &Entry,
+        location: &AccountLocation,
+        step: &Move,
+    ) -> Result<(), AccountError> {
+        let home = step.apply_to(&location.home);
+        let mut claimed = self.places_at(entry, location)?;
+        claimed.retain(|place| place.path.starts_with(&step.from) && !place.kind.is_borrowed());
+
+        if step.kind == PlaceKind::Home {
+            self.move_home(account, &step.from, &step.to)?;
+        } else if !self.has_moved(account, entry, step)? {
+            self.move_claimed(account, step)?;
+        }
+
+        for Place { path, .. } in &claimed {
+            let to = step.apply_to(path);
+            if !to.starts_with(&home) {
+                self.claimant(account.id).claim(&to)?;
+            }
+        }
+        record_move(&account.fs, &home, &|path| step.apply_to(path))?;
+        for Place { path, .. } in &claimed {
+            self.release_claim(path, account.id)?;
+        }
+
+        if step.kind == PlaceKind::Alternative {
+            // The directory that mirrors the former home stays if it has other files.
+            let _ = account.fs.remove_dir(step.from.parent().unwrap_or(&step.from));
+        }
+        Ok(())
+    }
+
+    /// Whether only the records of the move are left to do. Fails if the place is neither here nor there.
+    fn has_moved(&self, account: &Account, entry: &Entry, step: &Move) -> Result<bool, AccountError> {
+        let fs = &*account.fs;
+        if !is_unused(fs, &step.from)? {
+            return Ok(false);
+        }
+
+        // The home's own journal shows where the store around it has gone.
+        let recorded_home = entry.stored().map(|placement| self.absolute(&placement.home));
+        let took_home = recorded_home
+            .is_some_and(|home| home.starts_with(&step.from) && step.apply_to(&home) == account.home());
+        let is_claimed = self.claimant_of(&step.to)? == Some(account.id);
+        let may_be_absent = !matches!(step.kind, PlaceKind::Store | PlaceKind::Alternative);
+        if took_home
+            || (is_claimed && !is_unused(fs, &step.to)?)
+            || (may_be_absent && !fs.exists(&step.from)?)
+        {
+            return Ok(true);
+        }
+
+        if !may_be_absent && names(fs, &step.from)?.is_empty() {
+            return Err(AccountError::PlaceMissing { place: step.from.clone() });
+        }
+        Ok(false)
+    }
+
+    fn move_claimed(&self, account: &Account, Move { from, to, .. }: &Move) -> Result<(), AccountError> {
+        let fs = &*account.fs;
+        account.granted_epoch()?;
+        self.check_unheld(fs, from, account.id, &|_| true)?;
+        if fs.exists(&from.join(".roost")).unwrap_or(false) {
+            return Err(AccountError::HomeTaken { home: from.clone() });
+        }
+        if !is_unused(fs, to)? {
+            return Err(AccountError::HomeExists { from: from.clone(), to: to.clone() });
+        }
+
+        self.claim_unused(to, account.id)?;
+        let renamed = rename_onto_unused(fs, from, to);
+        if renamed.is_err() && !is_unused(fs, from)? {
+            self.release_claim(to, account.id)?;
+        }
+        Ok(renamed?)
+    }
+
+    /// The claim of a deleted account to a place without files is void.
+    fn claim_unused(&self, path: &Path, own: AccountId) -> Result<(), AccountError> {
+        if let Some(holder) = self.other_holder(path, own)? {
+            if self.catalog.read().is_stored(holder) {
+                return Err(self.place_taken(HeldPlace { path: path.to_owned(), holder }));
+            }
+            self.release_claim(path, holder)?;
+        }
+
+        if self.claimant(own).claim(path)? {
+            Ok(())
+        } else {
+            Err(AccountError::HomeTaken { home: path.to_owned() })
+        }
+    }
+
+    /// Does nothing if the account is not in `from`.
     pub fn move_home(&self, account: &Account, from: &Path, to: &Path) -> Result<(), AccountError> {
         let fs = &*account.fs;
         account.granted_epoch()?;
@@ -43,35 +293,45 @@ impl AccountDirectory {
         {
             return Err(Error::new("move", from, std::io::Error::other("it also holds other stores")).into());
         }
+        self.check_unheld(fs, from, account.id, &|_| true)?;
 
         if !is_vacant(fs, to)? {
             return Err(AccountError::HomeExists { from: from.to_owned(), to: to.to_owned() });
         }
-        if fs.exists(to)? {
-            remove_empty_tree(fs, to)?;
-        }
-        let parent = to.parent().unwrap_or(to);
-        fs.create_dir_all(parent)?;
-        fs.rename(from, to)?;
-        fs.sync_dir(parent)?;
-        Ok(fs.sync_dir(from.parent().unwrap_or(from))?)
+        Ok(rename_onto_unused(fs, from, to)?)
     }
 
-    /// Records the entry's rename as carried out, if the account is in `home`. `named` is its new name's entry.
-    pub fn confirm_home(&self, entry: &Entry, named: &UserRecord, home: &Path) -> Result<(), AccountError> {
-        let current = self.catalog.read().entry(&entry.record.key);
-        let Some(mut placement) = current.stored().cloned() else { return Ok(()) };
-        if self.journal_in(home)? != Some(entry.record.id()) {
+    /// Records that the account is in `home`. Its rename is carried out if the user database has the name.
+    fn confirm(&self, plan: &Relocation, home: &Path) -> Result<(), AccountError> {
+        let current = self.catalog.read().entry(&plan.entry.record.key);
+        let Some(before) = current.stored().cloned() else { return Ok(()) };
+        let found = store::paths::Home::recognise(&*self.owners.fs_of(current.record.id()), home)?;
+        let store = self.placement(&current, None, &found, None).store;
+
+        let mut placement = Placement { home: self.relative(home), store, ..before.clone() };
+        if let Some(named) = &plan.named {
+            placement.named_at_us = plan.entry.record.named_at_us();
+            placement.alias = None;
+            placement.is_default_home = named.home.is_none();
+            placement.mail.clone_from(&named.mail);
+        }
+        if placement == before && plan.moves.is_empty() {
             return Ok(());
         }
-
-        let home = self.relative(home);
-        placement.is_default_home = named.home.is_none();
-        self.place(
-            current,
-            Placement { named_at_us: entry.record.named_at_us(), alias: None, home, ..placement },
-        )
+        self.place(current, placement)
     }
+}
+
+fn rename_onto_unused(fs: &dyn Fs, from: &Path, to: &Path) -> nfs_compat::Result<()> {
+    if fs.metadata(to).is_ok_and(|found| found.kind == EntryKind::Directory) {
+        remove_empty_tree(fs, to)?;
+    }
+
+    let parent = to.parent().unwrap_or(to);
+    fs.create_dir_all(parent)?;
+    fs.rename(from, to)?;
+    fs.sync_dir(parent)?;
+    fs.sync_dir(from.parent().unwrap_or(from))
 }
 
 fn has_other_store(fs: &dyn Fs, directory: &Path, own: &Path, depth: u32) -> nfs_compat::Result<bool> {
@@ -91,6 +351,14 @@ fn has_other_store(fs: &dyn Fs, directory: &Path, own: &Path, depth: u32) -> nfs
         }
     }
     Ok(false)
+}
+
+/// Like [`is_vacant`], and also true for an empty file.
+fn is_unused(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<bool> {
+    match fs.metadata(path) {
+        Ok(found) if found.kind == EntryKind::File => Ok(found.length == 0),
+        Ok(_) | Err(_) => is_vacant(fs, path),
+    }
 }
 
 /// Whether a home is absent, or has only the empty directories that a panel creates.

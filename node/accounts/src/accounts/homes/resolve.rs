@@ -116,6 +116,9 @@ impl Resolver<'_> {
         if is_arriving && self.place(&user).is_none() {
             user.home = Some(Path::new(KEPT_HOMES).join(entry.record.key.as_str()));
         }
+        if entry.stored().is_none() {
+            user = self.without_guessed_store(user);
+        }
         if !is_arriving && !entry.is_rename_pending() {
             return Ok(user);
         }
@@ -123,6 +126,22 @@ impl Resolver<'_> {
             Some(place) => self.find_own(user, &place),
             None => Ok(user),
         }
+    }
+
+    /// A store around the home is meant for the homes that the user database names. Around a default home there may be
+    /// a whole domain, so the account gets a store inside.
+    fn without_guessed_store(&self, user: PassdbEntry) -> PassdbEntry {
+        let Some(Place { home, configured: Some(store), .. }) = self.place(&user) else { return user };
+        if !home.starts_with(&store.root) || home == store.root {
+            return user;
+        }
+
+        let mail = match store.kind {
+            StoreKind::Maildir => "maildir:~/Maildir",
+            StoreKind::Mdbox => "mdbox:~/mdbox",
+            StoreKind::Sdbox => "sdbox:~/sdbox",
+        };
+        PassdbEntry { mail: Some(mail.to_owned()), ..user }
     }
 
     /// The default home of a new name may hold a copy of the account, which has missed mail since it was made.

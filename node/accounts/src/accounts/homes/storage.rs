@@ -23,6 +23,8 @@ pub struct SiteStorage {
     pub bucket: Option<Arc<objects::SiteBucket>>,
     pub prefers_objects: bool,
     pub deletes_missing_homes: bool,
+    /// `mail.keep_deleted`.
+    pub keep_deleted: Duration,
     pub adoption: config::Adoption,
     pub attachment_dir: Option<config::UserPath>,
     pub attribute_file: Option<config::UserPath>,
@@ -60,10 +62,9 @@ impl Account {
             Some(_) | None => None,
         };
 
-        let bucket = storage.bucket.as_ref().map(|bucket| bucket.of_account(self.id));
         Ok(StorageOptions {
             encoding: storage.encoding.clone(),
-            bucket,
+            bucket: self.own_bucket(),
             generation: shared.directory.catalog.read().entry(&self.key).applied,
             prefers_objects: storage.prefers_objects,
             mbox,

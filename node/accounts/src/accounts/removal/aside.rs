@@ -1,40 +1,89 @@
-//! Lists and expires the files that deletions have kept in `ROOT/.roost/aside`. All functions block.
+//! Keeps the files that deletions have set aside in `ROOT/.roost/aside`, and destroys them later. All functions block.
 //!
-//! Invariant: only the remains of a missing home or a hand-back expire. Anything else waits for an operator.
+//! Invariants:
+//! - What could not be read waits for an operator. Anything else has a period.
+//! - Nothing is destroyed while the name is under a legal hold, or while its account is being brought back.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use catalog::coding;
+use backup::AccountKey;
+use catalog::{AccountRecord, coding};
 use nfs_compat::probe::remove_all;
 use nfs_compat::{Error, Fs, IdentityFs, Result, publish};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use super::plan::unless_missing;
+use super::moved_files::Bin;
+use super::plan::{delete_objects, unless_missing};
+use crate::accounts::homes::directory::AccountDirectory;
 use crate::accounts::homes::files::names;
 use crate::accounts::homes::owners::read_owner;
+use crate::accounts::homes::storage::SiteStorage;
 
 /// Begins the name of a directory that expires.
-pub(super) const EXPIRING: &str = "removed-";
+const EXPIRING: &str = "removed-";
+/// Ends the name of a directory from which the account can be brought back.
+const ACCOUNT: &str = ".account";
 /// Ends the name of a note that has the path of a directory on another volume.
 const ELSEWHERE: &str = ".elsewhere";
+/// Ends the name of a note that says from which directory some files were taken.
+const ORIGIN: &str = ".origin";
+/// In a directory on another volume, the files lie one level down, so that no store takes it for a folder.
+const FILES: &str = "files";
 /// The note with the uid of such directories, unless that is the node's.
 pub(super) const OWNER: &str = "owner";
 
-/// What is kept of one account.
-pub struct Remains {
-    pub directory: PathBuf,
-    pub expires: bool,
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RemainsKind {
+    Unreadable,
+    /// Of a missing home, a hand-back or a merge. They are kept for `mail.hold`.
+    Removed,
+    /// A whole account, which is kept for `mail.keep_deleted`.
+    Account,
 }
 
-/// Records that `place` belongs to the remains in `directory`.
-pub(super) fn note_elsewhere(fs: &dyn Fs, directory: &Path, place: &Path) -> Result<()> {
-    let name = format!("{}{ELSEWHERE}", place.file_name().unwrap_or_default().display());
-    let encoded = coding::encode(place).map_err(|error| Error::new("write", directory, error))?;
-    publish(fs, directory, &name, &encoded)
+/// What is kept of one account.
+#[derive(Clone)]
+pub struct Remains {
+    pub directory: PathBuf,
+    pub kind: RemainsKind,
+    /// `None` for a directory that Roost has not named.
+    pub account: Option<AccountKey>,
+}
+
+impl AccountDirectory {
+    /// What is kept of the record's deleted generations and has a period, starting with the last.
+    pub fn remains_of(&self, record: &AccountRecord) -> Result<Vec<Remains>> {
+        let mut generations: Vec<_> = record.deletions.iter().map(|deletion| deletion.of).collect();
+        generations.sort_unstable();
+        generations.dedup();
+
+        let mut found = Vec::new();
+        for generation in generations.into_iter().rev() {
+            for kind in [RemainsKind::Account, RemainsKind::Removed] {
+                let remains = Remains::new(self.root(), AccountKey { id: record.id(), generation }, kind);
+                self.fs.revalidate(&remains.directory)?;
+                if self.fs.exists(&remains.directory)? {
+                    found.push(remains);
+                }
+            }
+        }
+        Ok(found)
+    }
 }
 
 impl Remains {
+    pub(super) fn new(root: &Path, account: AccountKey, kind: RemainsKind) -> Self {
+        let name = match kind {
+            RemainsKind::Unreadable => account.to_string(),
+            RemainsKind::Removed => format!("{EXPIRING}{account}"),
+            RemainsKind::Account => format!("{EXPIRING}{account}{ACCOUNT}"),
+        };
+        Self { directory: store::paths::aside(root).join(name), kind, account: Some(account) }
+    }
+
     pub fn list(fs: &dyn Fs, root: &Path) -> Result<Vec<Self>> {
         let aside = store::paths::aside(root);
         fs.revalidate(&aside)?;
@@ -42,19 +91,100 @@ impl Remains {
         names.retain(|name| !name.starts_with('.'));
         names.sort();
 
-        let describe =
-            |name: String| Self { expires: name.starts_with(EXPIRING), directory: aside.join(name) };
+        let describe = |name: String| {
+            let (kind, label) =
+                match name.strip_prefix(EXPIRING).map(|rest| (rest, rest.strip_suffix(ACCOUNT))) {
+                    Some((_, Some(label))) => (RemainsKind::Account, label),
+                    Some((label, None)) => (RemainsKind::Removed, label),
+                    None => (RemainsKind::Unreadable, name.as_str()),
+                };
+            Self { kind, account: AccountKey::parse(label), directory: aside.join(&name) }
+        };
         Ok(names.into_iter().map(describe).collect())
     }
 
-    /// Removes remains that expire, if they were set aside before that time.
-    pub fn expire(&self, site_fs: &Arc<dyn Fs>, before: SystemTime) -> Result<()> {
-        let fs = &**site_fs;
-        if !self.expires || fs.fresh_dir_metadata(&self.directory)?.modified >= before {
-            return Ok(());
+    /// Takes a directory of files under this name. Returns its new path, if it has to stay on its volume.
+    pub(super) fn take(
+        &self,
+        site_fs: &dyn Fs,
+        owner_fs: &dyn Fs,
+        bin: &Path,
+        name: &str,
+    ) -> Result<Option<PathBuf>> {
+        let origin = bin.parent().unwrap_or(bin);
+        self.write(site_fs, &format!("{name}{ORIGIN}"), origin)?;
+        if owner_fs.rename(bin, &self.directory.join(name)).is_ok() {
+            return Ok(None);
         }
 
-        let owner_fs = IdentityFs::wrap(Arc::clone(site_fs), read_owner(fs, &self.directory.join(OWNER))?);
+        // The bin is on another volume, or has another owner.
+        let place = origin.join(name);
+        self.write(site_fs, &format!("{name}{ELSEWHERE}"), &place)?;
+        owner_fs.create_dir(&place)?;
+        owner_fs.rename(bin, &place.join(FILES))?;
+        owner_fs.sync_dir(&place)?;
+        Ok(Some(place))
+    }
+
+    /// Where the files were, and where they are.
+    pub(super) fn bins(&self, site_fs: &dyn Fs) -> Result<Vec<Bin>> {
+        let notes = names(site_fs, &self.directory)?;
+        let mut bins = Vec::new();
+        for name in notes.iter().filter_map(|note| note.strip_suffix(ORIGIN)) {
+            let origin: PathBuf = self.read(site_fs, &format!("{name}{ORIGIN}"))?;
+            let is_elsewhere = notes.contains(&format!("{name}{ELSEWHERE}"));
+            let place = if is_elsewhere { origin.join(name).join(FILES) } else { self.directory.join(name) };
+            bins.push(Bin { origin, place });
+        }
+        Ok(bins)
+    }
+
+    pub(super) fn write<T: Serialize + ?Sized>(&self, fs: &dyn Fs, name: &str, value: &T) -> Result<()> {
+        let encoded = coding::encode(value).map_err(|error| Error::new("write", &self.directory, error))?;
+        publish(fs, &self.directory, name, &encoded)
+    }
+
+    pub(super) fn read<T: DeserializeOwned>(&self, fs: &dyn Fs, name: &str) -> Result<T> {
+        let path = self.directory.join(name);
+        coding::decode(&fs.read(&path, u64::MAX)?)
+            .map_err(|error| Error::new("read", &path, std::io::Error::other(error)))
+    }
+
+    pub(super) fn owner_fs(&self, site_fs: &Arc<dyn Fs>) -> Result<Arc<dyn Fs>> {
+        Ok(IdentityFs::wrap(Arc::clone(site_fs), read_owner(&**site_fs, &self.directory.join(OWNER))?))
+    }
+
+    /// Whether their period has ended, or a final deletion has ended it.
+    pub fn is_due(&self, directory: &AccountDirectory, periods: Periods, now: SystemTime) -> Result<bool> {
+        let period = match self.kind {
+            RemainsKind::Unreadable => return Ok(false),
+            RemainsKind::Removed => periods.hold,
+            RemainsKind::Account => periods.keep_deleted,
+        };
+        let is_final = self.account.is_some_and(|AccountKey { id, generation }| {
+            directory.catalog.read().get(id).is_some_and(|entry| entry.record.is_finally_deleted(generation))
+        });
+
+        let since = directory.fs.fresh_dir_metadata(&self.directory)?.modified;
+        Ok(is_final || now.duration_since(since).is_ok_and(|age| age > period))
+    }
+
+    /// Returns false if they have to stay.
+    pub fn destroy(&self, directory: &AccountDirectory, storage: &SiteStorage) -> Result<bool> {
+        let fs = &*directory.fs;
+        if let Some(AccountKey { id, .. }) = self.account {
+            let generation = directory.catalog.read().get(id).map_or(0, |entry| entry.record.generation());
+            let hold = storage.holds.join(id.to_string());
+            fs.revalidate(&hold)?;
+            if fs.exists(&hold)? || directory.is_restoring(AccountKey { id, generation })? {
+                return Ok(false);
+            }
+            if let Some(kept) = self.description(fs)? {
+                delete_objects(storage, id, &kept.objects)?;
+            }
+        }
+
+        let owner_fs = self.owner_fs(&directory.fs)?;
         for note in names(fs, &self.directory)? {
             if let Some(name) = note.strip_suffix(ELSEWHERE)
                 && let Ok(place) = coding::decode::<PathBuf>(&fs.read(&self.directory.join(&note), u64::MAX)?)
@@ -63,6 +193,16 @@ impl Remains {
                 unless_missing(remove_all(&*owner_fs, &place))?;
             }
         }
-        remove_all(fs, &self.directory)
+
+        // Another node may be doing the same.
+        unless_missing(remove_all(fs, &self.directory))?;
+        Ok(true)
     }
+}
+
+/// The settings of those names in `[mail]`.
+#[derive(Clone, Copy)]
+pub struct Periods {
+    pub hold: Duration,
+    pub keep_deleted: Duration,
 }

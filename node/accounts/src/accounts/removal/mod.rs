@@ -1,7 +1,8 @@
 //! Records a deletion, and removes the deleted generation from this site.
 //!
 //! The account is closed to clients and peer sites first. A private owner then reads it, the mail that must survive is
-//! queued for other accounts ([`rescue`]), and the files go ([`plan`]). The catalog's `applied` is written last, so
+//! queued for other accounts ([`rescue`]), and the files that are proven to be its own ([`proof`]) go ([`plan`]).
+//! The catalog's `applied` is written last, so
 //! the work is repeated after a crash.
 //!
 //! Invariants:
@@ -9,7 +10,10 @@
 //! - Files that cannot be read are destroyed only at the site where an operator asked for that.
 
 pub mod aside;
+pub mod kept_account;
+mod moved_files;
 mod plan;
+pub mod proof;
 pub mod queue;
 mod rescue;
 pub mod retake;
@@ -31,6 +35,7 @@ use super::homes::notes::read_note;
 use super::{Account, now};
 use crate::time;
 use plan::{Disposal, RemovalPlan};
+use proof::{HomeSource, LeftPlace};
 use rescue::{Provenance, Rescue};
 
 /// A deletion that is yet to be recorded.
@@ -39,26 +44,50 @@ pub struct DeletionOrder {
     cause: DeletionCause,
     /// For a hand-back: the last operation of each replica that is in the export.
     exported: Option<Vec<Dot>>,
+    scope: DeletionScope,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum DeletionScope {
+    /// Each site keeps the account for its `mail.keep_deleted`.
+    Usual,
+    /// No site keeps it, or an earlier account of the name.
+    Final,
+    /// It fails if the account has mail.
+    OnlyIfEmpty,
 }
 
 impl DeletionOrder {
     pub fn new(of: Generation, cause: DeletionCause) -> Self {
-        Self { of, cause, exported: None }
+        Self { of, cause, exported: None, scope: DeletionScope::Usual }
+    }
+
+    pub fn command(of: Generation, scope: DeletionScope) -> Self {
+        Self { scope, ..Self::new(of, DeletionCause::Command) }
     }
 
     /// The files are kept for `mail.hold`, and mail that the export lacks goes to a kept account.
     pub fn hand_back(of: Generation, exported: &VersionVector) -> Self {
         let exported = exported.iter().filter_map(|(replica, head)| Dot::new(replica, head.seq)).collect();
-        Self { of, cause: DeletionCause::Command, exported: Some(exported) }
+        Self { exported: Some(exported), ..Self::new(of, DeletionCause::Command) }
     }
 }
 
+#[derive(Default)]
+pub struct RemovalOutcome {
+    pub removed: Removed,
+    pub left: Vec<LeftPlace>,
+}
+
 /// Whether this site had anything of a deleted account.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Removed {
     Something,
+    /// It can be brought back for `mail.keep_deleted`.
+    Kept,
     /// Not all of it could be read, so its files are kept.
     SetAside,
+    #[default]
     Nothing,
 }
 
@@ -83,11 +112,17 @@ struct Removal<'a> {
     /// The generation of the files.
     on_disk: Generation,
     has_witness: bool,
+    home_source: HomeSource,
 }
 
 impl Account {
     /// Records `order`, and carries out all pending deletions. The account must be retired. Blocking.
-    pub fn remove(&self, spool: &Spool, order: Option<DeletionOrder>) -> Result<Removed, AccountError> {
+    pub fn remove(
+        &self,
+        spool: &Spool,
+        order: Option<DeletionOrder>,
+        home_source: HomeSource,
+    ) -> Result<RemovalOutcome, AccountError> {
         let directory = &self.shared.directory;
         let epoch = self.granted_epoch()?;
         directory.refresh()?;
@@ -100,11 +135,11 @@ impl Account {
 
         let on_disk = on_disk.unwrap_or(entry.applied);
         let has_witness = self.shared.witness.read(self.id)?.is_some();
-        let removal = Removal { account: self, spool, epoch, entry, on_disk, has_witness };
+        let removal = Removal { account: self, spool, epoch, entry, on_disk, has_witness, home_source };
         match order {
             Some(order) => removal.record(order),
             None if removal.entry.is_deletion_pending() => removal.resume(),
-            None => Ok(Removed::Nothing),
+            None => Ok(RemovalOutcome::default()),
         }
     }
 
@@ -126,8 +161,8 @@ impl Removal<'_> {
     /// Does all that can fail before it records the deletion, so that an outage leaves the account as it was.
     fn record(
         mut self,
-        DeletionOrder { of, cause, exported }: DeletionOrder,
-    ) -> Result<Removed, AccountError> {
+        DeletionOrder { of, cause, exported, scope }: DeletionOrder,
+    ) -> Result<RemovalOutcome, AccountError> {
         let shared = &self.account.shared;
         let mut found = self.look()?;
         if of != self.entry.record.generation()
@@ -157,6 +192,16 @@ impl Removal<'_> {
         if is_mail_wanted && owner.as_ref().is_some_and(|owner| !owner.has_all_mbox_mail(now())) {
             return Err(AccountError::MboxUnread);
         }
+        // The other sites leave the import to this one, if it knew of a message.
+        if exported.is_none()
+            && is_mail_wanted
+            && owner.as_ref().is_some_and(|owner| owner.snapshot().shown.is_none())
+        {
+            return Err(AccountError::Arriving);
+        }
+        if scope == DeletionScope::OnlyIfEmpty && owner.as_ref().map_or(self.has_witness, has_mail) {
+            return Err(AccountError::HasMail);
+        }
 
         let mut plan = self.survey(found)?;
         if cause == DeletionCause::MissingHome {
@@ -175,12 +220,16 @@ impl Removal<'_> {
             let users = shared.directory.catalog.read().users_of(&self.entry);
             self.entry.record.delete(time::unix_us(), Some(shared.site), seen, cause);
             self.entry.record.set_deleted_users(users);
+            if scope == DeletionScope::Final {
+                self.entry.record.make_deletion_final();
+            }
         }
         shared.directory.commit(vec![self.entry.clone()])?;
 
         if is_mail_wanted && let Some(owner) = &owner {
             plan.disposal = Rescue::new(&self, owner, Provenance::Journal).queue()?;
         }
+        self.keep_for_undelete(&mut plan, owner.as_ref())?;
         drop(owner);
         self.finish(plan)
     }
@@ -192,6 +241,7 @@ impl Removal<'_> {
         let may_be_protected = account.may_be_protected()?;
         let opened = match found {
             Found::Journal => self.open(),
+            Found::Unopened if !self.has_proof_of_home(found)? => return Ok(None),
             Found::Unopened if may_be_protected => self.open(),
             Found::Unopened | Found::Lost | Found::Foreign => Err(AccountError::NotOpen),
         };
@@ -216,7 +266,7 @@ impl Removal<'_> {
         }
     }
 
-    fn resume(self) -> Result<Removed, AccountError> {
+    fn resume(self) -> Result<RemovalOutcome, AccountError> {
         // Nothing is moved while there is a witness, and a later owner may have accepted more mail.
         let saved = if self.has_witness { None } else { self.saved_plan()? };
         let mut found = self.look()?;
@@ -278,22 +328,50 @@ impl Removal<'_> {
                 } else if if_unreadable == Disposal::KeepForHold {
                     plan.disposal = if_unreadable;
                 }
+                self.keep_for_undelete(&mut plan, None)?;
                 return Ok(plan);
             }
         };
 
-        let disposal = match self.open() {
-            Ok(owner) => Rescue::new(self, &owner, provenance).queue()?,
+        let owner = match self.open() {
+            Ok(owner) => Some(owner),
             Err(error) if is_damage(&error) || is_ordered_here || self.is_store_removed()? => {
                 tracing::warn!(user = self.account.user, %error, "cannot open a deleted account");
-                if_unreadable
+                None
             }
             Err(error) => return Err(error),
         };
+        let disposal = match &owner {
+            Some(owner) => Rescue::new(self, owner, provenance).queue()?,
+            None => if_unreadable,
+        };
+
         // Opening can have added files.
         plan = self.survey(found)?;
         plan.disposal = disposal;
+        self.keep_for_undelete(&mut plan, owner.as_ref())?;
         Ok(plan)
+    }
+
+    /// Keeps what a command would destroy, if the site does that. An empty account must not hide an earlier one.
+    fn keep_for_undelete(&self, plan: &mut RemovalPlan, owner: Option<&Owner>) -> Result<(), AccountError> {
+        let record = &self.entry.record;
+        let is_command =
+            |deletion: &Deletion| deletion.cause == DeletionCause::Command && !deletion.is_hand_back();
+        let is_wanted = !self.account.shared.storage.keep_deleted.is_zero()
+            && plan.disposal == Disposal::Destroy
+            && plan.has_files()
+            && self.deletions().all(is_command)
+            && !record.is_finally_deleted(self.on_disk);
+        if !is_wanted {
+            return Ok(());
+        }
+
+        let is_empty = owner.is_some_and(|owner| !has_mail(owner));
+        if !is_empty || self.account.shared.directory.kept_accounts(record)?.is_empty() {
+            plan.disposal = Disposal::KeepForUndelete;
+        }
+        Ok(())
     }
 
     fn disposal_if_unreadable(&self, found: Found) -> Result<Disposal, AccountError> {
@@ -373,7 +451,7 @@ impl Removal<'_> {
         Ok(Owner::open(setup, now())?)
     }
 
-    fn finish(&self, mut plan: RemovalPlan) -> Result<Removed, AccountError> {
+    fn finish(&self, mut plan: RemovalPlan) -> Result<RemovalOutcome, AccountError> {
         let account = self.account;
         if self.is_hand_back() {
             account.spare_handover(&self.entry.record, &mut plan.paths)?;
@@ -385,6 +463,7 @@ impl Removal<'_> {
             }
         }
         self.execute(&plan)?;
+        let had_remains = self.destroy_earlier_remains()?;
 
         let mut entry = self.entry.clone();
         entry.applied = entry.record.generation();
@@ -396,18 +475,40 @@ impl Removal<'_> {
         }
         let what = if self.entry.record.follows_hand_back() { "handed back" } else { "deleted" };
         tracing::info!(target: AUDIT, user = account.user, account = %account.id, "account {what}");
-        Ok(if plan.disposal == Disposal::KeepAside {
-            Removed::SetAside
-        } else if self.has_witness || plan.has_files() {
-            Removed::Something
-        } else {
-            Removed::Nothing
-        })
+        for left in &plan.left {
+            tracing::warn!(user = account.user, "{left}");
+        }
+
+        let removed = match plan.disposal {
+            Disposal::KeepAside => Removed::SetAside,
+            Disposal::KeepForUndelete => Removed::Kept,
+            _ if self.has_witness || plan.has_files() || had_remains => Removed::Something,
+            Disposal::Destroy | Disposal::KeepForHold => Removed::Nothing,
+        };
+        Ok(RemovalOutcome { removed, left: plan.left })
+    }
+
+    /// Returns whether a final deletion has found anything that earlier ones had kept.
+    fn destroy_earlier_remains(&self) -> Result<bool, AccountError> {
+        let shared = &self.account.shared;
+        let record = &self.entry.record;
+        let mut is_any = false;
+        for remains in shared.directory.remains_of(record)? {
+            if remains.account.is_some_and(|account| record.is_finally_deleted(account.generation)) {
+                is_any |= remains.destroy(&shared.directory, &shared.storage)?;
+            }
+        }
+        Ok(is_any)
     }
 
     fn site_fs(&self) -> &Arc<dyn nfs_compat::Fs> {
         &self.account.shared.fs
     }
+}
+
+fn has_mail(owner: &Owner) -> bool {
+    let snapshot = owner.snapshot();
+    snapshot.messages > 0 || snapshot.pending_uids > 0 || snapshot.shown.is_none()
 }
 
 /// True if waiting will not make the account readable.

@@ -1,24 +1,29 @@
-//! Lists the files of a deleted account, and removes them.
+//! Removes the files of a deleted account. Nothing else takes mail from an account's places.
 //!
 //! The plan is saved first, because a partly removed account no longer says where its files are.
 //!
 //! Invariants:
+//! - A plan has only files for which there is [proof](super::proof).
 //! - Nothing is moved or destroyed before the witness is forgotten under this node's epoch.
 //! - A file is renamed into a bin before it is removed. Bins are created before that fence, and are gone before the
 //!   next generation starts. A node that was paused meanwhile therefore cannot take the next generation's files.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use backup::AccountKey;
 use catalog::coding;
+use model::AccountId;
 use nfs_compat::{Error, ErrorKind, Fs, Result, publish};
 use serde::{Deserialize, Serialize};
 use store::body::Body;
-use store::paths::StorageOptions;
 
-use super::aside::{EXPIRING, OWNER, note_elsewhere};
+use super::aside::{OWNER, Remains, RemainsKind};
+use super::kept_account::KeptAccount;
+use super::proof::{LeftPlace, OwnFiles};
 use super::{Found, Removal};
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::storage::SiteStorage;
 use crate::accounts::homes::{files, owners};
 use crate::time;
 
@@ -32,6 +37,8 @@ pub(super) enum Disposal {
     /// They belong to a user who was handed back, or to a missing home, which may only have been moved. They are kept
     /// for `mail.hold`.
     KeepForHold,
+    /// They are kept for `mail.keep_deleted`, and the objects stay in the bucket.
+    KeepForUndelete,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,6 +51,8 @@ pub(super) struct RemovalPlan {
     bin: String,
     /// The places that the account may have claimed. Empty directories among them are removed.
     roots: Vec<PathBuf>,
+    #[serde(skip)]
+    pub(super) left: Vec<LeftPlace>,
 }
 
 impl RemovalPlan {
@@ -90,30 +99,11 @@ impl Removal<'_> {
 
     pub(super) fn survey(&self, found: Found) -> std::result::Result<RemovalPlan, AccountError> {
         let account = self.account;
-        let fs = &*account.fs;
-        let mut paths = Vec::new();
-        let mut roots = Vec::new();
-        let mut alternatives = account.claimed_alternatives()?;
-        if found != Found::Foreign {
-            alternatives.extend(account.recorded_alternatives()?);
-            roots = files::roots(&account.home_for_removal()?);
-            paths = files::of_account(fs, &roots)?;
-            if let Some(mbox) = account.storage_options()?.mbox {
-                paths.extend(mbox.mailbox_paths(fs)?);
-                roots.push(mbox.root);
-                roots.extend(mbox.inbox);
-            }
-        }
-
-        for store in alternatives {
-            roots.extend(store.parent().into_iter().chain([store.as_path()]).map(Path::to_owned));
-            paths.push(store);
-        }
-
+        let OwnFiles { mut paths, roots, left } = self.own_files(found)?;
         let bin = format!("roost-removing-{}", self.label());
         paths.retain(|path| !path.ends_with(&bin));
-        let StorageOptions { bucket, .. } = account.storage_of_copy(account.id);
-        let listed = bucket.map(|bucket| bucket.list()).transpose()?;
+
+        let listed = account.own_bucket().map(|bucket| bucket.list()).transpose()?;
         Ok(RemovalPlan {
             disposal: Disposal::Destroy,
             uid_validity: account.greatest_uid_validity()?,
@@ -121,6 +111,7 @@ impl Removal<'_> {
             paths,
             bin,
             roots,
+            left,
         })
     }
 
@@ -144,14 +135,8 @@ impl Removal<'_> {
         if plan.disposal != Disposal::Destroy && (plan.has_files() || !plan.objects.is_empty()) {
             self.keep_aside(plan)?;
         }
-        if let Some(bucket) = account.storage_of_copy(account.id).bucket {
-            match bucket.delete(&plan.objects) {
-                // The site that takes the claim removes them.
-                Err(error) if error.kind == ErrorKind::NotPermitted => {
-                    tracing::warn!(user = account.user, %error, "the objects of a deleted account stay in the bucket");
-                }
-                deleted => deleted?,
-            }
+        if plan.disposal != Disposal::KeepForUndelete {
+            delete_objects(&account.shared.storage, account.id, &plan.objects)?;
         }
         for bin in plan.bins() {
             unless_missing(nfs_compat::probe::remove_all(fs, &bin))?;
@@ -159,46 +144,59 @@ impl Removal<'_> {
         }
 
         for root in plan.roots.iter().rev() {
-            account.release_claim(root)?;
+            account.shared.directory.release_claim(root, account.id)?;
             // A directory that still holds other files stays.
             let _ = fs.remove_dir(root);
         }
         Ok(())
     }
 
-    /// Moves the bins out of the next user's home, and adds copies of the objects.
+    /// Moves the bins out of the next user's way, and keeps the objects too.
     fn keep_aside(&self, plan: &RemovalPlan) -> Result<()> {
         let account = self.account;
+        let directory = &account.shared.directory;
         let fs = &**self.site_fs();
-        let expires = plan.disposal == Disposal::KeepForHold;
-        let label = if expires { format!("{EXPIRING}{}", self.label()) } else { self.label() };
-        let aside = store::paths::aside(account.shared.directory.root()).join(label);
-        fs.create_dir_all(&aside)?;
-        if let Some(identity) = account.shared.directory.owners.of_account(account.id)? {
-            owners::write_owner(fs, &aside, OWNER, &identity)?;
+        let kind = match plan.disposal {
+            Disposal::KeepForHold => RemainsKind::Removed,
+            Disposal::KeepForUndelete => RemainsKind::Account,
+            Disposal::KeepAside | Disposal::Destroy => RemainsKind::Unreadable,
+        };
+        let remains = Remains::new(
+            directory.root(),
+            AccountKey { id: account.id, generation: self.entry.applied },
+            kind,
+        );
+        let aside = &remains.directory;
+        fs.create_dir_all(aside)?;
+        if let Some(identity) = directory.owners.of_account(account.id)? {
+            owners::write_owner(fs, aside, OWNER, &identity)?;
         }
 
         let mut kept_in = vec![aside.clone()];
         for (number, bin) in plan.bins().iter().enumerate() {
-            let name = format!("roost-deleted-{}-{number}", time::unix_us());
-            if unless_missing(account.fs.rename(bin, &aside.join(&name))).is_err() {
-                // The bin is on another volume, or has another owner.
-                note_elsewhere(fs, &aside, &bin.with_file_name(&name))?;
-                account.fs.rename(bin, &bin.with_file_name(&name))?;
-                kept_in.push(bin.with_file_name(name));
+            // An earlier attempt has taken the files of a bin that is empty.
+            if !files::names(&*account.fs, bin)?.is_empty() {
+                let name = format!("roost-deleted-{}-{number}", time::unix_us());
+                kept_in.extend(remains.take(fs, &*account.fs, bin, &name)?);
             }
         }
-        fs.sync_dir(&aside)?;
+        fs.sync_dir(aside)?;
 
-        if let Some(bucket) = account.storage_of_copy(account.id).bucket {
+        if kind == RemainsKind::Account {
+            return remains.describe(
+                fs,
+                &KeptAccount { home: account.home().to_owned(), objects: plan.objects.clone() },
+            );
+        }
+        if let Some(bucket) = account.own_bucket() {
             for name in &plan.objects {
                 let stored =
                     bucket.open(name, false).and_then(|file| Body::new(file, true).read_all(usize::MAX));
-                unless_missing(stored.and_then(|stored| publish(fs, &aside, name, &stored)))?;
+                unless_missing(stored.and_then(|stored| publish(fs, aside, name, &stored)))?;
             }
         }
 
-        if expires {
+        if kind == RemainsKind::Removed {
             tracing::info!(
                 user = account.user,
                 ?kept_in,
@@ -212,6 +210,18 @@ impl Removal<'_> {
             "cannot tell whether a deleted account has mail that must survive; its files are kept until you remove them"
         );
         Ok(())
+    }
+}
+
+pub(super) fn delete_objects(storage: &SiteStorage, account: AccountId, names: &[String]) -> Result<()> {
+    let Some(bucket) = &storage.bucket else { return Ok(()) };
+    match bucket.of_account(account).delete(names) {
+        // The site that takes the claim removes them.
+        Err(error) if error.kind == ErrorKind::NotPermitted => {
+            tracing::warn!(%account, %error, "the objects of a deleted account stay in the bucket");
+            Ok(())
+        }
+        deleted => deleted,
     }
 }
 

@@ -43,6 +43,7 @@ pub struct QueuedMessage {
     pub size: u64,
     pub wire_size: u64,
     pub content: ContentId,
+    /// Only release 0.4.0 reads it.
     pub created_at: SiteId,
 }
 

@@ -1,6 +1,7 @@
 //! Decides which messages of a deleted account survive, and queues them for the accounts that get them.
 //!
 //! A deletion destroys only what it could know of. When in doubt, a message goes to the kept account.
+//! Likewise a merge leaves what it knew of to its own site, which alone knows what the user has expunged there.
 
 use account::Owner;
 use account::owner::admin::inventory::StoredMessage;
@@ -45,8 +46,9 @@ impl<'a> Rescue<'a> {
         let removal = self.removal;
         let hold = self.unknown_hold();
         let into = self.merge_target();
-        let wants_copy = !removal.account.shared.limits.hold.is_zero()
-            && removal.deletions().all(|deletion| deletion.cause == DeletionCause::MissingHome);
+        let has_hold_period = !removal.account.shared.limits.hold.is_zero();
+        let is_missing_home =
+            removal.deletions().all(|deletion| deletion.cause == DeletionCause::MissingHome);
 
         let messages = self.owner.inventory(now());
         let mut merged = Vec::new();
@@ -55,16 +57,26 @@ impl<'a> Rescue<'a> {
         for message in &messages {
             let is_live = !message.is_removed;
             let is_merged = is_live && into.is_some();
-            if is_merged {
+            let is_merged_elsewhere = is_merged && self.is_merged_elsewhere(message);
+            if is_merged && !is_merged_elsewhere {
                 merged.push(message);
             }
 
             let must_survive = message.is_under_retention || (is_live && !self.is_known(message));
             if hold.is_some() || (must_survive && !is_merged) {
                 kept.push(message);
-            } else if is_live && wants_copy {
+            } else if has_hold_period && is_live && (is_missing_home || is_merged_elsewhere) {
                 copied.push(message);
             }
+        }
+
+        // A merge that no operator has ordered must leave no account behind, least of all under a former name.
+        if !copied.is_empty()
+            && !is_missing_home
+            && removal.deletions().all(|deletion| deletion.seen.is_none())
+        {
+            copied.clear();
+            self.disposal = Disposal::KeepForHold;
         }
 
         let name = self.made_up_name(KEPT_MARK)?;
@@ -96,6 +108,19 @@ impl<'a> Rescue<'a> {
             return Some(self.removal.entry.record.current());
         }
         super::queue::merged_into(&self.removal.entry.record, self.removal.on_disk)
+    }
+
+    /// Whether another site has made the merge, and had this message. If that site is lost, only a copy remains.
+    fn is_merged_elsewhere(&self, message: &StoredMessage) -> bool {
+        let own = Some(self.removal.account.shared.site);
+        let had = |deletion: &Deletion| {
+            matches!(deletion.cause, DeletionCause::Merged { .. })
+                && (deletion.seen.is_some() || deletion.site == Some(message.creation.rid().site()))
+                && could_know(deletion, message.creation, message.header.save_date)
+        };
+        self.provenance == Provenance::Journal
+            && self.removal.deletions().all(|deletion| deletion.site != own)
+            && self.removal.deletions().any(had)
     }
 
     fn is_known(&self, message: &StoredMessage) -> bool {

@@ -71,6 +71,7 @@ impl Account {
 
         let home = Home::recognise(&*self.fs, self.home())?;
         let DovecotsUse::TakenOver(why) = self.dovecots_use(&home)? else { return Ok(None) };
+        self.check_home_unheld()?;
         let store = self.dovecot_store(&home)?.ok_or(AccountError::NotAdopted)?;
         let theirs = self.read_as_dovecot(&store)?;
         let theirs = theirs.ok_or_else(|| AccountError::StoreMissing { store: store.at.root.clone() })?;

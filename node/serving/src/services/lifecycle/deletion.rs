@@ -12,7 +12,8 @@ use super::AccountAdminError;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::resolve::KEPT_HOMES;
-use crate::accounts::removal::{DeletionOrder, Removed};
+use crate::accounts::removal::proof::HomeSource;
+use crate::accounts::removal::{DeletionOrder, RemovalOutcome};
 use crate::services::Services;
 
 const DELETED: &str = "the account was deleted";
@@ -56,8 +57,9 @@ impl Services {
         &self,
         user: UserRecord,
         order: Option<DeletionOrder>,
-    ) -> Result<Removed, AccountError> {
+    ) -> Result<RemovalOutcome, AccountError> {
         let entry = self.directory.catalog.read().entry(&user.account);
+        let home_source = self.home_source(&entry, &user).await?;
         let user = self.locate_files(&entry, user).await?;
         let location = self.homes.location(&user)?;
 
@@ -72,7 +74,7 @@ impl Services {
             let current = directory.catalog.read().entry(&user.account);
             match &order {
                 Some(order) if order.of != current.record.generation() => return Err(AccountError::Deleted),
-                None if !current.is_deletion_pending() => return Ok(Removed::Nothing),
+                None if !current.is_deletion_pending() => return Ok(RemovalOutcome::default()),
                 Some(_) | None => {}
             }
 
@@ -88,7 +90,8 @@ impl Services {
             sessions.kick(&account.user, DELETED);
             let closed = Arc::clone(&account);
             let work = async {
-                let removed = threads.run_to_completion(move || closed.remove(&spool, order)).await;
+                let removed =
+                    threads.run_to_completion(move || closed.remove(&spool, order, home_source)).await;
                 // A login may have been under way.
                 sessions.kick(&account.user, DELETED);
                 removed
@@ -96,6 +99,18 @@ impl Services {
             registry.retire(&account, work).await??
         });
         removal.await?
+    }
+
+    /// Asks the user database only about an account that the catalog has no home for.
+    pub async fn home_source(&self, entry: &Entry, user: &UserRecord) -> Result<HomeSource, AccountError> {
+        if entry.stored().is_some() {
+            return Ok(HomeSource::Catalog);
+        }
+
+        let found = self.auth.lookup(user.user.as_str()).await;
+        let found = found.map_err(|why| AccountError::Unsettled(why.to_string()))?;
+        let is_listed = found.is_some_and(|found| found.account == user.account);
+        Ok(if is_listed { HomeSource::UserDatabase } else { HomeSource::Name })
     }
 
     /// The user's entry may be that of the name's next user already. It counts if the catalog has no location, or

@@ -24,7 +24,7 @@ use crate::accounts::admission::restore_mark::RestoreMark;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::{AccountDirectory, REFRESH};
 use crate::accounts::homes::files::names;
-use crate::accounts::removal::DeletionOrder;
+use crate::accounts::removal::{DeletionOrder, DeletionScope};
 use crate::services::Services;
 use crate::time;
 use crate::volume::io_pool::IoKind;
@@ -119,7 +119,7 @@ impl Services {
         let user = self.user_of(entry).await?;
         let account = self.open_generation(&user, entry.applied).await?;
         if account.deletion_obstacle().await.is_ok_and(|why| why.is_none()) {
-            let order = DeletionOrder::new(entry.record.generation(), DeletionCause::Command);
+            let order = DeletionOrder::command(entry.record.generation(), DeletionScope::Final);
             self.remove_account(user, Some(order)).await?;
         }
         Ok(())

@@ -6,6 +6,7 @@
 mod bucket_claim;
 mod deletion;
 mod heirs;
+pub mod interim;
 pub mod leftovers;
 pub mod missing_home;
 mod older_home;
@@ -53,6 +54,8 @@ pub struct LifecycleState {
     /// Why the last attempt at each pending change has failed.
     pub failures: Mutex<HashMap<AccountId, String>>,
     pub leftovers: Mutex<leftovers::Leftovers>,
+    /// The renamed accounts that had all places in order, each with its placement at that time.
+    in_place: Mutex<HashMap<AccountId, leftovers::PlacementVersion>>,
 }
 
 /// Why an account was not deleted or renamed.
@@ -114,7 +117,7 @@ impl Services {
                 if entry.is_deletion_pending() {
                     services.finish_deletion(&key).await?;
                 } else if entry.is_rename_pending() {
-                    services.finish_rename(&key).await?;
+                    services.finish_rename(&key, relocation::Trigger::Background).await?;
                 }
                 Ok(())
             });
@@ -158,9 +161,10 @@ impl Services {
 
     /// Makes one attempt at all that is pending for this node. Each new failure is logged.
     pub(crate) async fn settle_all(&self) {
-        if let Err(error) = self.resolve_name_conflicts().await.and(self.review_renames().await) {
+        if let Err(error) = self.resolve_name_conflicts().await.and(self.review_interim_accounts().await) {
             tracing::debug!(%error, "cannot resolve a conflict of account names; will retry");
         }
+        self.forget_finished_renames();
 
         let mut pending: Vec<Entry> = {
             let table = self.directory.catalog.read();

@@ -30,8 +30,6 @@ use crate::time;
 
 const BATCH_MESSAGES: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a standby waits for the active site's import. That never brings what was expunged there before a merge.
-const ACTIVE_SITE_WAIT: Duration = Duration::from_secs(20);
 
 /// Never returns. A deletion changes the catalog after it has queued its mail, so an empty queue is not polled.
 pub(super) async fn run(services: &Services) {
@@ -120,15 +118,6 @@ impl Services {
         let state = account.state().await.map_err(AccountError::from)?;
         let snapshot = account.ensure_open().await?;
         let lacking = self.threads.run_background(move || lacking(queued, &state, &snapshot)).await?;
-
-        // A standby leaves a user's account to the active site, except for mail that only the standby may have.
-        let is_own = |message: &QueuedMessage| message.created_at == self.registry.site();
-        let is_left = !lacking.is_empty()
-            && !lacking.values().flatten().any(is_own)
-            && transfer.age() < ACTIVE_SITE_WAIT;
-        if is_left && into.key != target.otherwise && self.standby.reason().is_some() {
-            return Ok(());
-        }
 
         self.import_all(&account, transfer, target, lacking).await.map_err(AccountError::from)?;
         if account.user.contains(KEPT_MARK) {

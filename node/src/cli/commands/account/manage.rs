@@ -1,12 +1,16 @@
-//! `roost account list|delete|merge|rename|relocate` manages whole accounts.
+//! `roost account list|delete|undelete|merge|rename|relocate` manages whole accounts.
+
+use std::collections::HashSet;
+use std::path::Path;
 
 use clap::Args;
 
 use crate::admin::AdminError;
 use crate::admin::accounts::{AccountEntry, AccountList, ListAccounts};
 use crate::admin::deletion::{AccountDeleted, AccountMerged, CheckDeletion, DeleteAccount, MergeAccount};
-use crate::admin::relocation::{AccountRelocated, RelocateAccount};
+use crate::admin::relocation::{AccountRelocated, PlaceMoved, RelocateAccount};
 use crate::admin::rename::{AccountRenamed, RenameAccount};
+use crate::admin::undelete::{AccountUndeleted, UndeleteAccount};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::per_user::run_for_each;
@@ -18,12 +22,24 @@ use crate::cli::target::CommandTarget;
 pub(crate) struct DeleteArgs {
     #[arg(value_name = "USER")]
     pub(super) user: String,
-    /// Confirm that the mail should be permanently deleted
+    /// Confirm that the mail should be deleted
     #[arg(long, required_unless_present = "dry_run")]
     yes: bool,
+    /// Destroy the mail at once, also that of earlier deletions, although mail.keep_deleted is set
+    #[arg(long)]
+    now: bool,
     /// Only check that the account can be deleted
     #[arg(long)]
     dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UndeleteArgs {
+    #[arg(value_name = "USER")]
+    pub(super) user: String,
+    /// Use this site's copy although another site had more when the account was deleted
+    #[arg(long)]
+    accept_loss: bool,
 }
 
 #[derive(Debug, Args)]
@@ -79,7 +95,15 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, Admi
     let row = |entry: AccountEntry| {
         let used = if entry.used { "yes" } else { "no" };
         let has_user = entry.has_user.map_or("unknown", |has_user| if has_user { "yes" } else { "no" });
-        [entry.user, entry.account, used.to_owned(), entry.home.unwrap_or_default(), has_user.to_owned()]
+        let others = other_places(&entry);
+        [
+            entry.user,
+            entry.account,
+            used.to_owned(),
+            entry.home.unwrap_or_default(),
+            has_user.to_owned(),
+            others,
+        ]
     };
 
     let operation = ListAccounts { user: args.user, after: args.after, limit: args.limit };
@@ -88,7 +112,7 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, Admi
     if context.json {
         context.out.value(&serde_json::json!(entries)).await?;
     } else {
-        let heading = ["USER", "ACCOUNT", "USED", "HOME", "HAS USER"];
+        let heading = ["USER", "ACCOUNT", "USED", "HOME", "HAS USER", "OTHER PLACES"];
         let text = table(heading, &Vec::from_iter(entries.into_iter().map(row)));
         context.out.print(text).await?;
     }
@@ -98,20 +122,49 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, Admi
     Ok(Exit::Error(failure.kind))
 }
 
+/// The places that are not in the home which the list shows.
+fn other_places(entry: &AccountEntry) -> String {
+    let Some(places) = &entry.places else { return "unknown".to_owned() };
+    let is_in_home = |path: &str| entry.home.as_ref().is_some_and(|home| Path::new(path).starts_with(home));
+    let paths: Vec<&str> =
+        places.iter().map(|place| place.path.as_str()).filter(|path| !is_in_home(path)).collect();
+    paths.join(" ")
+}
+
 pub(super) async fn delete(context: &Context, args: DeleteArgs) -> Result<Exit, AdminError> {
     if args.dry_run {
         let text = |checked: &AccountDeleted| format!("{}: the account would be deleted\n", checked.user);
-        return context.on_account(&args.user, CheckDeletion, text).await;
+        return context.on_account(&args.user, CheckDeletion { now: args.now }, text).await;
     }
 
-    let text = |AccountDeleted { user, pending_sites, reasons, .. }: &AccountDeleted| {
+    let text = |AccountDeleted { user, pending_sites, reasons, kept, left, .. }: &AccountDeleted| {
         let mut text = format!("{user}: the account is deleted\n");
+        if *kept {
+            text += &format!(
+                "{user}: `roost account undelete` can bring it back for the time of mail.keep_deleted\n"
+            );
+        }
+        for place in left {
+            text += &format!("{user}: {place}\n");
+        }
         for (site, why) in pending_sites.iter().zip(reasons) {
             text += &format!("{user}: site {site} deletes it as soon as it can ({why})\n");
         }
         text
     };
-    context.on_account(&args.user, DeleteAccount, text).await
+    context.on_account(&args.user, DeleteAccount { now: args.now }, text).await
+}
+
+pub(super) async fn undelete(context: &Context, args: UndeleteArgs) -> Result<Exit, AdminError> {
+    let text = |AccountUndeleted { user, messages, mailboxes, pending_sites }: &AccountUndeleted| {
+        let mut text =
+            format!("{user}: the account is back, with {messages} messages in {mailboxes} mailboxes\n");
+        for site in pending_sites {
+            text += &format!("{user}: site {site} follows as soon as it can\n");
+        }
+        text
+    };
+    context.on_account(&args.user, UndeleteAccount { accept_loss: args.accept_loss }, text).await
 }
 
 pub(super) async fn merge(context: &Context, args: MergeArgs) -> Result<Exit, AdminError> {
@@ -147,26 +200,31 @@ pub(super) async fn rename(context: &Context, args: RenameArgs) -> Result<Exit, 
 }
 
 pub(super) async fn relocate(context: &Context, args: &RelocateArgs) -> Result<Exit, AdminError> {
-    let directory = &context.running.services.directory;
+    let services = &context.running.services;
+    let directory = &services.directory;
     let mut chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     if chosen.many && context.forwarded().is_none() {
-        let entry_of = |user: &SelectedUser| directory.catalog.read().entry(user.account());
-        chosen.users.retain(|user| {
-            let entry = entry_of(user);
-            entry.is_rename_pending() || directory.due_home(&entry).is_some()
-        });
+        let due: HashSet<_> = services.unfinished_renames().await.map_err(AdminError::try_again)?;
+        chosen.users.retain(|user| due.contains(user.account()));
         // An account that waits for another's home comes after that one.
-        chosen.users.sort_by_cached_key(|user| {
-            directory.due_home(&entry_of(user)).is_some_and(|home| !directory.in_home(&home).is_empty())
+        chosen.users.sort_by_cached_key(|user: &SelectedUser| {
+            let entry = directory.catalog.read().entry(user.account());
+            directory.due_home(&entry).is_some_and(|home| !directory.in_home(&home).is_empty())
         });
         if chosen.users.is_empty() {
-            return context.respond("no home lies under a former name\n", serde_json::json!({})).await;
+            return context.respond("nothing lies under a former name\n", serde_json::json!({})).await;
         }
     }
 
-    let text = |AccountRelocated { from, to, .. }: &AccountRelocated| match from.as_ref().zip(to.as_ref()) {
-        Some((from, to)) => format!("moved from {} to {}\n", from.display(), to.display()),
-        None => "the home is in its place\n".to_owned(),
+    let text = |AccountRelocated { places, .. }: &AccountRelocated| {
+        let line = |PlaceMoved { from, to, .. }: &PlaceMoved| {
+            format!("moved from {} to {}\n", from.display(), to.display())
+        };
+        if places.is_empty() {
+            "the account is in its place\n".to_owned()
+        } else {
+            places.iter().map(line).collect()
+        }
     };
     run_for_each(context, chosen, &RelocateAccount, text).await
 }

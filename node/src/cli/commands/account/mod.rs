@@ -20,7 +20,15 @@ pub(crate) enum AccountCommand {
     /// unreachable site deletes the account when it reconnects. The user database is not changed: if it still
     /// lists the user, the next login or delivery creates an empty account.
     /// Mail that this site did not know of goes to the account LOCAL~kept-TIME@DOMAIN.
+    ///
+    /// With mail.keep_deleted, `account undelete` can bring the account back for that long. Mail that is not proven
+    /// to be the account's stays where it is, and the command names it.
     Delete(manage::DeleteArgs),
+    /// Bring a deleted account back, at all sites
+    ///
+    /// This works for mail.keep_deleted after the deletion. The account returns with its mail, UIDs, scripts, app
+    /// passwords and ACLs. The command exits with 73 if the name has mail again, and can be repeated after a failure.
+    Undelete(manage::UndeleteArgs),
     /// Move all mail of one account into another, and delete the first, at all sites
     ///
     /// Messages keep their mailboxes, flags and dates, and get new UIDs. The quota does not apply. Sieve scripts,
@@ -29,12 +37,13 @@ pub(crate) enum AccountCommand {
     /// Rename an account at all sites
     ///
     /// Mail, UIDs and scripts are preserved, and the old name gets an empty account. Rename the user in the
-    /// user database before or afterwards. The home moves once the database has the new name.
+    /// user database before or afterwards. Its files move once the database has the new name.
     Rename(manage::RenameArgs),
-    /// Move homes that lie under a former name of their account, at this site
+    /// Finish renames at this site at once
     ///
-    /// Earlier releases left the default home of a renamed account under its first name. A move ends the user's
-    /// sessions. With -A, the command exits with 0 only if no such home is left.
+    /// Moves each home, store and alternative storage that lies under a former name, and gives the renamed users the
+    /// mail that has arrived for their old names. A move ends the user's sessions. With -A, the command exits with 0
+    /// only if nothing is left to move.
     Relocate(manage::RelocateArgs),
     /// Report acknowledged data that an account has lost, and continue without it
     ///
@@ -67,6 +76,7 @@ impl AccountCommand {
         match self {
             Self::List(_) => CommandTarget::NoAccount,
             Self::Delete(args) => CommandTarget::FormerUser(&args.user),
+            Self::Undelete(args) => CommandTarget::FormerUser(&args.user),
             Self::Merge(args) => CommandTarget::User(&args.user),
             Self::Rename(args) => CommandTarget::User(&args.user),
             Self::Relocate(args) => args.target(),
@@ -80,6 +90,7 @@ pub(crate) async fn run(context: &Context, command: AccountCommand) -> Result<Ex
     match command {
         AccountCommand::List(args) => manage::list(context, args).await,
         AccountCommand::Delete(args) => manage::delete(context, args).await,
+        AccountCommand::Undelete(args) => manage::undelete(context, args).await,
         AccountCommand::Merge(args) => manage::merge(context, args).await,
         AccountCommand::Rename(args) => manage::rename(context, args).await,
         AccountCommand::Relocate(args) => manage::relocate(context, &args).await,

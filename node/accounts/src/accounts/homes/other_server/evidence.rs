@@ -196,8 +196,11 @@ impl Account {
         &self,
         home: &Home,
         store: &DovecotStore,
-    ) -> nfs_compat::Result<bool> {
+    ) -> Result<bool, AccountError> {
         let root = &store.at.root;
+        if self.shared.directory.other_holder(root, self.id)?.is_some() {
+            return Ok(false);
+        }
         Ok(root.starts_with(home.home())
             || home.configured_store().is_some_and(|own| own.root == *root)
             || self.claimant().claim(root)?)

@@ -14,7 +14,7 @@ use crate::{ci, release, seeds};
 const MINUTES_MAX: u64 = 7 * 24 * 60;
 /// Name prefixes of the server tests that have a seed or a size, and of the switches from Dovecot. The other
 /// server tests do the same on every run.
-const VARYING: [&str; 15] = [
+const VARYING: [&str; 16] = [
     "jepsen/suite::bystander::",
     "jepsen/suite::clients::",
     "jepsen/suite::kill::",
@@ -29,6 +29,7 @@ const VARYING: [&str; 15] = [
     "roost/commands::clients::text_index::",
     "roost/commands::clients::virtual_mailboxes::",
     "roost/commands::storage::killed_changes::",
+    "roost/commands::storage::places::a_killed_",
     "rpc/suite::garbage::",
 ];
 

@@ -1,5 +1,6 @@
 //! A rename, the change of the user database and the move of the home, in every order.
 
+use crate::backup::fixture::shell;
 use crate::fixtures::node::{Node, eventually};
 use crate::fixtures::pair::{Pair, pair};
 
@@ -208,19 +209,94 @@ fn a_relative_mail_root_leads_to_the_homes_of_aliases_and_of_renamed_and_departe
 }
 
 #[test]
-fn a_standby_finishes_a_merge_although_it_has_missed_an_expunge() {
-    let Pair { a, mut b, _pki } = pair([("", ""), ("standby = true\n", "")]);
-    deliver(&a, "ada", "expunged");
-    deliver(&a, "ada", "merged");
-    deliver(&a, "grace", "own");
-    wait_for_mail(&b, "ada", &["expunged", "merged"]);
+fn a_merge_brings_no_mail_back_that_was_expunged_while_a_peer_was_away() {
+    for role in ["standby = true\n", ""] {
+        let Pair { a, mut b, _pki } = pair([("", ""), (role, "")]);
+        deliver(&a, "ada", "expunged");
+        deliver(&a, "ada", "merged");
+        deliver(&a, "grace", "own");
+        wait_for_mail(&b, "ada", &["expunged", "merged"]);
 
-    b.stop();
-    a.wait_for_peers(false);
-    a.roost(&["expunge", &at("ada"), "mailbox", "INBOX", "uid", "1"]).ok();
-    a.roost(&["account", "merge", &at("ada"), &at("grace")]).ok();
-    b.start_again();
+        b.stop();
+        a.wait_for_peers(false);
+        a.roost(&["expunge", &at("ada"), "mailbox", "INBOX", "uid", "1"]).ok();
+        a.roost(&["account", "merge", &at("ada"), &at("grace")]).ok();
+        b.start_again();
 
-    eventually("the standby has the merged mail", || (b.inbox_count(&at("grace")) >= 2).then_some(()));
-    eventually("all is well", || (b.roost(&["check"]).code == 0).then_some(()));
+        // The copy stays in case the merging site is lost.
+        eventually("the peer has a copy", || {
+            b.roost(&["account", "list"]).ok().contains("ada~removed-").then_some(())
+        });
+        for site in [&b, &a] {
+            eventually("all is well", || (site.roost(&["check"]).code == 0).then_some(()));
+            wait_for_mail(site, "grace", &["own", "merged"]);
+        }
+    }
+}
+
+#[test]
+fn relocate_returns_once_the_interim_mail_has_joined_the_account() {
+    for step in ["nothing", "restart"] {
+        let mut node = Node::start();
+        deliver(&node, "ada", "before");
+        rename(&node, "ada", "lovelace");
+        deliver(&node, "ada", "between");
+        node.roost(&["account", "delete", &at("ada"), "--yes"]).fails(65);
+
+        if step == "restart" {
+            node.kill();
+        }
+        set_users(&node, "lovelace");
+        if step == "restart" {
+            node.start_again();
+        }
+        node.roost(&["account", "relocate", "-A"]).ok();
+        wait_for_mail(&node, "lovelace", &["before", "between"]);
+        assert_eq!(shell(&node, "ls mail/example.org"), "lovelace\n", "{step}");
+    }
+}
+
+#[test]
+fn a_user_without_an_account_gets_the_interim_mail_too() {
+    let node = Node::start();
+    rename(&node, "ada", "lovelace");
+    deliver(&node, "ada", "between");
+    set_users(&node, "lovelace");
+    wait_for_mail(&node, "lovelace", &["between"]);
+}
+
+#[test]
+fn interim_mail_joins_the_account_from_a_site_that_changes_its_users_later() {
+    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    deliver(&a, "ada", "before");
+    wait_for_mail(&b, "ada", &["before"]);
+    rename(&a, "ada", "lovelace");
+    deliver(&a, "ada", "at-a");
+
+    set_users(&a, "lovelace");
+    a.roost(&["account", "relocate", "-A"]).ok();
+    wait_for_mail(&b, "lovelace", &["before", "at-a"]);
+    eventually("b accepts it", || b.deliver_to(&at("ada"), "at-b").starts_with("250 ").then_some(()));
+    set_users(&b, "lovelace");
+    b.roost(&["account", "relocate", "-A"]).ok();
+
+    for site in [&a, &b] {
+        wait_for_mail(site, "lovelace", &["before", "at-a", "at-b"]);
+    }
+}
+
+#[test]
+fn a_site_that_lacks_the_next_user_of_a_name_does_not_merge_that_account() {
+    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    deliver(&a, "ada", "before");
+    wait_for_mail(&b, "ada", &["before"]);
+    rename(&a, "ada", "lovelace");
+    set_users(&a, "lovelace ada");
+    deliver(&a, "ada", "private");
+    eventually("b has it", || shell(&b, "grep -rl 'Subject: private' mail || true").lines().next().map(drop));
+
+    set_users(&b, "lovelace");
+    b.roost(&["account", "relocate", &at("lovelace")]).ok();
+    assert_eq!(b.inbox_subjects(&at("lovelace")), ["before"]);
+    assert_eq!(b.inbox_subjects(&at("ada")), ["private"]);
 }

@@ -256,6 +256,34 @@ fn a_test_copy_of_a_site_deletes_no_object() {
 }
 
 #[test]
+fn the_objects_of_a_kept_account_outlast_the_next_account_of_its_name() {
+    let Some((mut node, server, _proxy)) = start(&format!("format = \"objects\"\n{}", undelete::KEEP)) else {
+        return;
+    };
+    let Some(clock) = crate::fixtures::clock::FakeWallClock::attach(&mut node) else { return };
+    deletion::deliver(&node, ADA, "former");
+    undelete::delete(&node, ADA);
+    assert_eq!(
+        shell(&node, "grep -rl 'Subject: former' mail || true"),
+        "",
+        "nothing is copied to the volume"
+    );
+
+    deletion::deliver(&node, ADA, "next");
+    node.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
+    clock.set_ahead(PAST_GRACE);
+    node.roost(&["purge", ADA]).ok();
+
+    undelete::undelete(&node, ADA);
+    assert_eq!(node.inbox_subjects(ADA), ["former"]);
+    assert_eq!(object_count(&node, &server), 1);
+
+    undelete::delete(&node, ADA);
+    node.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
+    assert_eq!(object_count(&node, &server), 0);
+}
+
+#[test]
 fn objects_without_a_claim_are_deleted_only_after_an_operator_has_taken_it() {
     let Some((mut live, server, proxy)) = start("format = \"objects\"\nobjects.cache = \"0\"") else {
         return;

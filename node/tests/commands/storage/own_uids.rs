@@ -239,3 +239,16 @@ fn a_cluster_fails_over_and_is_rebuilt() {
     start_all(&mut nodes);
     assert!(read(&nodes, 2) == before);
 }
+
+#[test]
+fn a_deleted_account_returns_with_its_uid() {
+    let Some(node) = start(undelete::KEEP) else { return };
+    deletion::deliver(&node, ADA, "former");
+    undelete::delete(&node, ADA);
+    assert_eq!(node.inbox_count(ADA), 0);
+
+    undelete::undelete(&node, ADA);
+    assert_eq!(node.inbox_subjects(ADA), ["former"]);
+    assert_eq!(shell(&node, "grep -rl 'Subject: former' home mail").lines().count(), 1);
+    assert_owned_by_ada(&node);
+}

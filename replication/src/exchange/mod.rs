@@ -3,6 +3,7 @@
 //! Records merge in any order, so nothing is queued for a peer. A node [`pull`]s what a heartbeat's digest shows it
 //! to lack. A command also [`push`]es its record, to learn that the peers have carried it out.
 
+mod early_account;
 pub(crate) mod gate;
 pub(crate) mod old_release;
 pub(crate) mod permission;

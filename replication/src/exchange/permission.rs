@@ -42,11 +42,13 @@ impl PeerPolicy {
         }
     }
 
-    /// Fails if the record has a new deletion or name that the peer may not send.
-    pub(crate) fn check_changes(
+    /// Fails if the record has a new deletion or name that the peer may not send. It may take the name of the account
+    /// with the key `early`.
+    pub(super) fn check_changes(
         &self,
         table: &Table,
         record: &AccountRecord,
+        early: Option<&UserName>,
     ) -> Result<(), ReplicationError> {
         let known = table.entry(&record.key).record;
         for deletion in record.deletions.difference(&known.deletions) {
@@ -61,7 +63,10 @@ impl PeerPolicy {
 
         let is_reserved = |name: &UserName| {
             let holder = table.named(name).record;
-            holder.key != record.key && holder.exists() && !self.accepts_record(table, &holder)
+            holder.key != record.key
+                && early != Some(&holder.key)
+                && holder.exists()
+                && !self.accepts_record(table, &holder)
         };
         for naming in record.namings.difference(&known.namings) {
             // A naming has no site, so it counts as the peer's own, unless it only comes with a deletion.
@@ -144,8 +149,8 @@ mod tests {
     fn a_rename_does_not_reach_an_account_that_is_not_shared() {
         let policy = policy(SiteRole::Originate);
         assert!(!policy.accepts_record(&table(), &renamed(PRIVATE, "ada@example.net")));
-        assert!(policy.check_changes(&table(), &renamed(ADA, PRIVATE)).is_err());
-        assert!(policy.check_changes(&table(), &renamed(ADA, "lovelace@example.org")).is_ok());
+        assert!(policy.check_changes(&table(), &renamed(ADA, PRIVATE), None).is_err());
+        assert!(policy.check_changes(&table(), &renamed(ADA, "lovelace@example.org"), None).is_ok());
     }
 
     #[test]
@@ -157,7 +162,7 @@ mod tests {
         };
         let records = [deleted_at(1), deleted_at(2), renamed(ADA, "ada@example.net")];
         let permitted =
-            |role| records.each_ref().map(|one| policy(role).check_changes(&table(), one).is_ok());
+            |role| records.each_ref().map(|one| policy(role).check_changes(&table(), one, None).is_ok());
 
         assert_eq!(permitted(SiteRole::Originate), [true, false, true]);
         assert_eq!(permitted(SiteRole::Relay), [false, true, false]);

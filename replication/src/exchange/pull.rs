@@ -141,10 +141,12 @@ impl PeerSite {
         let refused: Vec<_> = self.exchange.state.lock().refused.values().cloned().collect();
         self.merge_permitted(host, refused.clone()).await?;
 
-        let table = host.catalog().read();
-        self.exchange.state.lock().refused.retain(|_, record| is_news(&table, record));
+        {
+            let table = host.catalog().read();
+            self.exchange.state.lock().refused.retain(|_, record| is_news(&table, record));
+        }
         for record in &refused {
-            self.policy.check_changes(&table, record).map_err(|why| why.for_user(record.name()))?;
+            self.policy.check_record(host, record).await.map_err(|why| why.for_user(record.name()))?;
         }
         Ok(())
     }
@@ -155,10 +157,14 @@ impl PeerSite {
         host: &dyn Host,
         records: Vec<AccountRecord>,
     ) -> Result<(), ReplicationError> {
-        let is_permitted =
-            |record: &AccountRecord| self.policy.check_changes(&host.catalog().read(), record).is_ok();
-        let (permitted, refused): (Vec<_>, Vec<_>) = records.into_iter().partition(is_permitted);
-        self.exchange.state.lock().refused.extend(refused.into_iter().map(|record| (record.id(), record)));
+        let mut permitted = Vec::new();
+        for record in records {
+            if self.policy.check_record(host, &record).await.is_ok() {
+                permitted.push(record);
+            } else {
+                self.exchange.state.lock().refused.insert(record.id(), record);
+            }
+        }
 
         if !permitted.is_empty() {
             host.commit(permitted).await?;

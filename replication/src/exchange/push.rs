@@ -182,7 +182,7 @@ impl ChangeReceiver {
         if !is_news(&self.host.catalog().read(), &record) {
             return Ok(());
         }
-        from.policy.check_changes(&self.host.catalog().read(), &record).map_err(Receipt::unavailable)?;
+        from.policy.check_record(&*self.host, &record).await.map_err(Receipt::unavailable)?;
         self.host.commit(vec![record]).await.map_err(Receipt::not_yet)
     }
 }

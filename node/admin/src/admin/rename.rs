@@ -182,9 +182,14 @@ impl Rename<'_> {
             return Ok(());
         }
 
-        let other = services.directory.catalog.read().entry(&new.account);
+        // An account that is just being created enters the catalog before it gets a witness.
         let has_witness =
-            services.registry.has_witness(other.record.id()).await.map_err(AdminError::try_again)?;
+            services.registry.has_witness(account_id(&new.account)).await.map_err(AdminError::try_again)?;
+        if has_witness {
+            services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        }
+
+        let other = services.directory.catalog.read().entry(&new.account);
         if new.user != *to || other.record.exists() || (has_witness && !other.is_deletion_pending()) {
             let old_user = services.auth.unresolved(from).await.map_err(AdminError::try_again)?;
             let has_old_user = old_user.is_some_and(|old| old.user == *from);

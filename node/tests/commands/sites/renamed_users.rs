@@ -133,3 +133,23 @@ fn a_script_files_into_the_mailbox_of_a_renamed_user_and_not_into_that_of_the_ne
     assert_eq!([LOVELACE, "hopper@example.org", GRACE].map(in_team), [2, 2, 0]);
     assert_eq!(node.inbox_count(ADA), 0);
 }
+
+#[test]
+fn a_peer_merges_the_early_account_of_a_new_name_only_once_its_own_users_have_changed() {
+    let shared = "users = ['*@example.org']\n";
+    let Pair { a, b, _pki } = pair([("", shared), ("", shared)]);
+    deliver(&a, ADA, "first");
+    await_count(&b, ADA, 1);
+
+    set_users([&a, &b], &[ADA, LOVELACE]);
+    deliver(&b, LOVELACE, "early");
+    a.set_users(format!("{LOVELACE}:{{PLAIN}}secret\n"));
+    let renamed = a.roost(&["account", "rename", ADA, LOVELACE, "--json"]).json();
+    assert_eq!(renamed["pending_sites"][0], "b");
+    assert_eq!(b.inbox_subjects(LOVELACE), ["early"]);
+
+    set_users([&a, &b], &[LOVELACE]);
+    for site in [&a, &b] {
+        await_count(site, LOVELACE, 2);
+    }
+}

@@ -225,3 +225,21 @@ fn a_killed_move_is_finished_by_the_next_use() {
         }
     }
 }
+
+#[test]
+fn what_an_adoption_has_set_aside_moves_with_the_home_and_goes_with_the_account() {
+    let node = APART.start("");
+    APART.set_users(&node, &[ADA]);
+    APART.fill(&node, ADA);
+    for name in [".roost/j/1.seg", "mdbox/storage/m.1"] {
+        node.write(&format!("mail/homes/example.org/ada/..roost-former/1/{name}"), "Subject: former\n");
+    }
+    node.take_ownership("mail");
+
+    rename_domain(&node);
+    APART.set_users(&node, &[NEW_ADA]);
+    node.roost(&["account", "relocate", "-A"]).ok();
+    assert!(files_with(&node, "former").contains("homes/example.com/ada"));
+    node.roost(&["account", "delete", NEW_ADA, "--yes"]).ok();
+    assert_eq!(files_with(&node, "former"), "");
+}

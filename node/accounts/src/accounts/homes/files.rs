@@ -18,6 +18,8 @@ pub const ROOST_DIRS: [&str; 9] = [
     "objects",
     "objects.roost",
 ];
+/// The directory in a home that gets the journals and stores which an adoption replaces.
+pub(in crate::accounts) const FORMER_DIR: &str = "..roost-former";
 /// The directories at the root of a Maildir or a dbox.
 const STORE: [&str; 5] = ["cur", "new", "tmp", "mailboxes", "storage"];
 /// Name prefixes of a store's other files.
@@ -65,6 +67,7 @@ pub(super) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>>
                 });
             let is_own = ROOST_DIRS.contains(&name.as_str()) && !is_users
                 || name == "sieve"
+                || name == FORMER_DIR
                 || name.starts_with(".dovecot.")
                 || (is_store && STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
                 || (is_store && (STORE.contains(&name.as_str()) || has(path.join("cur"))))

@@ -15,7 +15,7 @@ use nfs_compat::{EntryKind, Error, Fs};
 use super::AccountLocation;
 use super::claims::HeldPlace;
 use super::directory::AccountDirectory;
-use super::files::{ROOST_DIRS, names};
+use super::files::{FORMER_DIR, ROOST_DIRS, names};
 use super::places::{Place, PlaceKind, record_move};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
@@ -341,7 +341,9 @@ fn has_other_store(fs: &dyn Fs, directory: &Path, own: &Path, depth: u32) -> nfs
 
     for entry in fs.read_dir(directory)? {
         let is_own = depth == STORE_DEPTH && ROOST_DIRS.iter().any(|name| entry.name == *name);
-        if entry.kind != EntryKind::Directory || is_own {
+        let is_set_aside =
+            [FORMER_DIR, "roost-unused-"].iter().any(|start| entry.name.to_string_lossy().starts_with(start));
+        if entry.kind != EntryKind::Directory || is_own || is_set_aside {
             continue;
         }
         if ["cur", "mailboxes", ".roost"].iter().any(|name| entry.name == *name)

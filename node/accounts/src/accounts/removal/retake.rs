@@ -24,14 +24,11 @@ use store::spool::{Spool, Spooled};
 use super::queue::{QueuedMessage, Transfer, TransferTarget};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
-use crate::accounts::homes::files::{ROOST_DIRS, names};
+use crate::accounts::homes::files::{FORMER_DIR, ROOST_DIRS, names};
 use crate::accounts::homes::other_server::evidence::{DovecotsUse, Evidence};
 use crate::accounts::homes::other_server::handover::if_present;
 use crate::accounts::homes::other_server::place::{DovecotStore, holds};
 use crate::time;
-
-/// The directory in the home that gets the old journals.
-const FORMER: &str = "..roost-former";
 
 #[derive(Default)]
 pub struct Retaken {
@@ -184,7 +181,7 @@ impl Account {
     fn set_own_files_aside(&self, store: &DovecotStore) -> Result<PathBuf> {
         let fs = &*self.fs;
         let root = &store.at.root;
-        let aside = self.home().join(FORMER).join(time::unix_us().to_string());
+        let aside = self.home().join(FORMER_DIR).join(time::unix_us().to_string());
         fs.create_dir_all(&aside)?;
 
         // With these files, the adoption would take the store for one whose journal was lost.

@@ -33,7 +33,7 @@ pub fn is_recent(record: &AccountRecord) -> bool {
 
 impl Services {
     /// Whether the record's name has a user, who reaches that account.
-    async fn has_user(&self, record: &AccountRecord) -> Result<bool, auth::Unavailable> {
+    pub(super) async fn has_user(&self, record: &AccountRecord) -> Result<bool, auth::Unavailable> {
         Ok(self.auth.lookup(record.name().as_str()).await?.is_some_and(|user| user.account == record.key))
     }
 

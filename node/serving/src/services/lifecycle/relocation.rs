@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{UserName, UserRecord};
-use catalog::Entry;
+use catalog::{Entry, NamingCause};
 use model::user::account_id;
 
 use super::{AccountAdminError, DEBOUNCE};
@@ -42,23 +42,24 @@ impl Services {
     /// The keys of the accounts for which [`Self::relocate`] may have something to do.
     pub async fn unfinished_renames(&self) -> Result<HashSet<UserName>, AccountAdminError> {
         self.refresh_catalog().await?;
-        let misplaced = self.misplaced_accounts().await?;
-        let mut keys: HashSet<_> = misplaced.into_iter().map(|(entry, _)| entry.record.key).collect();
+        let mut entries: Vec<_> =
+            self.misplaced_accounts().await?.into_iter().map(|(entry, _)| entry).collect();
+        let mut keys = HashSet::new();
+        {
+            let table = self.directory.catalog.read();
+            let pending = table.pending().iter().filter_map(|id| table.get(*id));
+            let (merging, renamed): (Vec<_>, Vec<_>) = pending.partition(Entry::is_deletion_pending);
+            entries.extend(renamed);
 
-        let table = self.directory.catalog.read();
-        let pending: Vec<_> = table.pending().iter().filter_map(|id| table.get(*id)).collect();
-        keys.extend(
-            pending.iter().filter(|entry| entry.is_rename_pending()).map(|entry| entry.record.key.clone()),
-        );
+            let predecessors =
+                table.interim().chain(merging).filter_map(|entry| table.predecessor(&entry.record));
+            keys.extend(predecessors.map(|record| record.key));
+        }
 
-        let merging = pending.into_iter().filter(Entry::is_deletion_pending);
-        let renamed = table.interim().chain(merging).filter_map(|entry| table.predecessor(&entry.record));
-        keys.extend(renamed.map(|record| record.key));
-
-        // These end with the rename that has left them.
-        for entry in table.interim() {
-            if entry.is_rename_pending() {
-                keys.remove(&entry.record.key);
+        for Entry { record, .. } in entries {
+            // An old name's account without a user may be merged at any moment, and has no better place.
+            if !record.is_successor() || self.has_user(&record).await? {
+                keys.insert(record.key);
             }
         }
         Ok(keys)
@@ -68,33 +69,50 @@ impl Services {
     /// depends on the directory of a former name.
     pub async fn relocate(&self, key: &UserName) -> Result<Relocated, AccountAdminError> {
         let services = self.lifecycle.services.upgrade().ok_or(AccountError::Stopping)?;
+        let record = self.directory.catalog.read().entry(key).record;
+        // That account may be in the new home.
+        if let Some(NamingCause::Renamed { replaces, .. }) = record.namings.last().map(|naming| &naming.cause)
+            && replaces.key != *key
+        {
+            self.resolve_name_conflicts().await?;
+            self.wait_for_merge(&replaces.key).await?;
+        }
+
         let own = key.clone();
         // The account would stay closed if this were cancelled.
         let task = tokio::spawn(async move { services.finish_rename(&own, Trigger::Command).await });
         let outcome = task.await.map_err(AccountError::from)??;
 
-        let record = self.directory.catalog.read().entry(key).record;
         for successor in record.successor_keys() {
             self.wait_for_merge(successor).await?;
         }
         Ok(outcome)
     }
 
+    /// Whether the account has been deleted but is still here, or has lost its name and has yet to be merged.
+    fn is_leaving(&self, key: &UserName) -> bool {
+        let table = self.directory.catalog.read();
+        let entry = table.entry(key);
+        let has_lost_name =
+            entry.record.exists() && table.renamed(entry.record.name()).is_some_and(|holder| holder != key);
+        entry.is_deletion_pending() || has_lost_name
+    }
+
     async fn wait_for_merge(&self, key: &UserName) -> Result<(), AccountAdminError> {
         let id = account_id(key);
-        let is_pending = || self.directory.catalog.read().entry(key).is_deletion_pending();
         let until = time::now() + MERGE_WAIT;
-        while is_pending() && time::now() < until {
-            if self.is_moving_or_remote(id) {
+        while self.is_leaving(key) && time::now() < until {
+            if !self.is_moving_or_remote(id) {
+                self.settle(key).await?;
+            }
+            if self.is_leaving(key) {
                 tokio::time::sleep(DEBOUNCE).await;
                 self.refresh_catalog().await?;
-            } else {
-                self.settle(key).await?;
             }
         }
 
-        if is_pending() || !self.wait_for_transfers(id, MERGE_WAIT).await? {
-            let why = "the mail for the old name is still on its way: repeat the command";
+        if self.is_leaving(key) || !self.wait_for_transfers(id, MERGE_WAIT).await? {
+            let why = "mail that arrived during the rename is still on its way: repeat the command";
             return Err(AccountError::Unsettled(why.to_owned()).into());
         }
         Ok(())

@@ -243,3 +243,25 @@ fn what_an_adoption_has_set_aside_moves_with_the_home_and_goes_with_the_account(
     node.roost(&["account", "delete", NEW_ADA, "--yes"]).ok();
     assert_eq!(files_with(&node, "former"), "");
 }
+
+#[test]
+fn a_store_follows_a_home_that_has_left_it_however_the_root_is_spelled() {
+    let mut node = AROUND.start("");
+    node.stop();
+    node.start_again_from_within();
+    AROUND.set_users(&node, &[ADA, GRACE]);
+    let subjects = [ADA, GRACE].map(|user| AROUND.fill(&node, user));
+    rename_domain(&node);
+
+    // Release 0.4.0 moved only the home.
+    node.stop();
+    shell(&node, "mkdir -p mail/example.com/ada && mv mail/example.org/ada/home mail/example.com/ada");
+    node.take_ownership("mail");
+    AROUND.set_users(&node, &[NEW_ADA, NEW_GRACE]);
+    node.start_again_from_within();
+
+    node.roost(&["account", "relocate", "-A"]).ok();
+    assert_eq!(shell(&node, "ls mail/example.org"), "");
+    assert_whole(&node, NEW_ADA, &subjects[0]);
+    assert_whole(&node, NEW_GRACE, &subjects[1]);
+}

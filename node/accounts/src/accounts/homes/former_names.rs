@@ -34,9 +34,11 @@ impl AccountDirectory {
         let fs = self.owners.fs_of(entry.record.id());
         for place in self.places_at(entry, &location)? {
             if !place.kind.is_borrowed()
-                && !place.path.starts_with(home)
+                && !self.is_inside(&place.path, home)
                 && has_former_name(&place.path)
-                && self.configured_path(&place, &location, entry.user()).as_ref() != Some(&place.path)
+                && !self
+                    .configured_path(&place, &location, entry.user())
+                    .is_some_and(|path| self.is_same(&path, &place.path))
                 && fs.exists(&place.path)?
             {
                 return Ok(Some(place));

@@ -30,16 +30,6 @@ pub struct Move {
     pub to: PathBuf,
 }
 
-impl Move {
-    /// Where a path is afterwards.
-    fn apply_to(&self, path: &Path) -> PathBuf {
-        match path.strip_prefix(&self.from) {
-            Ok(below) => self.to.iter().chain(below).collect(),
-            Err(_) => path.to_owned(),
-        }
-    }
-}
-
 /// What one account needs to follow its name.
 pub struct Relocation {
     entry: Entry,
@@ -47,7 +37,7 @@ pub struct Relocation {
     named: Option<UserRecord>,
     /// Where the home is afterwards.
     home: PathBuf,
-    /// The first one takes the home along, if that moves at all.
+    /// The first ones take the home along, if that moves at all.
     pub moves: Vec<Move>,
 }
 
@@ -64,26 +54,28 @@ impl AccountDirectory {
             return Err(AccountError::HomeMissing { home: home.to_owned() });
         }
 
-        let mut wanted = self.wanted_location(&entry, named.as_ref(), home)?;
-        if self.relative(&wanted.home) == self.relative(home) {
-            wanted.home = home.to_owned();
-        }
+        let wanted = self.wanted_location(&entry, named.as_ref(), home)?;
         let places = self.places_at(&entry, &account.location)?;
         let mut plan = Relocation { entry, named, home: wanted.home.clone(), moves: Vec::new() };
 
-        if wanted.home != home {
-            let stores = places.iter().filter(|place| place.kind == PlaceKind::Store);
-            let mut around = stores.filter_map(|store| self.move_of(&plan, store, &wanted));
-            let first = around.find(|store| store.apply_to(home) == wanted.home);
-            plan.moves.push(first.unwrap_or(Move {
-                kind: PlaceKind::Home,
-                from: home.to_owned(),
-                to: wanted.home.clone(),
-            }));
+        // A store that is to surround the home takes it along, so the home may first have to go there.
+        let stores =
+            places.iter().filter(|place| place.kind == PlaceKind::Store && !self.is_same(&place.path, home));
+        let mut moving = stores.filter_map(|store| self.move_of(&plan, store, &wanted));
+        let around = moving.find(|store| self.is_inside(&wanted.home, &store.to));
+        let stop = match &around {
+            Some(Move { from, to, .. }) if !is_unused(&*account.fs, from)? => {
+                self.after(&Move { kind: PlaceKind::Store, from: to.clone(), to: from.clone() }, &wanted.home)
+            }
+            Some(_) | None => wanted.home.clone(),
+        };
+        if !self.is_same(&stop, home) {
+            plan.moves.push(Move { kind: PlaceKind::Home, from: home.to_owned(), to: stop });
         }
+        plan.moves.extend(around);
 
         for Place { kind, path } in places.into_iter().filter(|place| place.kind != PlaceKind::Home) {
-            let path = plan.moves.iter().fold(path, |path, earlier| earlier.apply_to(&path));
+            let path = plan.moves.iter().fold(path, |path, earlier| self.after(earlier, &path));
             let Some(step) = self.move_of(&plan, &Place { kind, path }, &wanted) else { continue };
             let is_unused = kind == PlaceKind::AdoptedAlternative
                 && !account.fs.exists(&step.from)?
@@ -93,6 +85,23 @@ impl AccountDirectory {
             }
         }
         Ok(plan)
+    }
+
+    /// The user database and the settings can spell `mail.root` differently.
+    pub fn is_inside(&self, path: &Path, outer: &Path) -> bool {
+        self.relative(path).starts_with(self.relative(outer))
+    }
+
+    pub(super) fn is_same(&self, one: &Path, other: &Path) -> bool {
+        self.relative(one) == self.relative(other)
+    }
+
+    /// Where a path is after a move.
+    fn after(&self, step: &Move, path: &Path) -> PathBuf {
+        match self.relative(path).strip_prefix(self.relative(&step.from)) {
+            Ok(below) => step.to.iter().chain(below).collect(),
+            Err(_) => path.to_owned(),
+        }
     }
 
     /// Where an account that is in `home` belongs.
@@ -132,16 +141,14 @@ impl AccountDirectory {
 
         let to = match configured {
             _ if place.kind.is_borrowed() => return None,
-            _ if place.path.starts_with(&wanted.home) => configured.filter(|path| *path == respelled)?,
+            _ if self.is_inside(&place.path, &wanted.home) => {
+                configured.filter(|path| self.is_same(path, &respelled))?
+            }
             _ if respelled == place.path && !plan.entry.is_rename_pending() => return None,
-            Some(path) if !path.starts_with(&wanted.home) => path,
+            Some(path) if !self.is_inside(path.as_path(), &wanted.home) => path,
             Some(_) | None => respelled,
         };
-        (self.relative(&to) != self.relative(&place.path)).then(|| Move {
-            kind: place.kind,
-            from: place.path.clone(),
-            to,
-        })
+        (!self.is_same(&to, &place.path)).then(|| Move { kind: place.kind, from: place.path.clone(), to })
     }
 
     /// The place that another account has to leave first.
@@ -164,15 +171,18 @@ impl AccountDirectory {
         let mut location = account.location.clone();
         let mut outcome = Ok(());
         for step in &plan.moves {
-            let has_home = location.home.starts_with(&step.from);
-            if has_home && step.apply_to(&location.home) != plan.home {
+            let has_home = self.is_inside(&location.home, &step.from);
+            let is_detour = has_home && !self.is_same(&self.after(step, &location.home), &plan.home);
+            if is_detour && step.kind == PlaceKind::Home {
+                self.announce_detour(plan, &step.to)?;
+            } else if is_detour {
                 let why = std::io::Error::other("the home is inside it, and does not move along");
                 outcome = outcome.and(Err(Error::new("move", &step.from, why).into()));
                 continue;
             }
 
             match self.move_place(account, &plan.entry, &location, step) {
-                Ok(()) => location.home = step.apply_to(&location.home),
+                Ok(()) => location.home = self.after(step, &location.home),
                 Err(error) if has_home => return Err(error),
                 Err(error) => outcome = outcome.and(Err(error)),
             }
@@ -180,6 +190,17 @@ impl AccountDirectory {
 
         self.confirm(plan, &location.home)?;
         outcome
+    }
+
+    /// Lets a lookup find the home in a place that no entry names, by making the rename pending there.
+    fn announce_detour(&self, plan: &Relocation, home: &Path) -> Result<(), AccountError> {
+        let mut entry = self.catalog.read().entry(&plan.entry.record.key);
+        if let Some(placement) = &mut entry.placement {
+            placement.version += 1;
+            placement.named_at_us = 0;
+            placement.home = self.relative(home);
+        }
+        Ok(self.commit(vec![entry])?)
     }
 
     /// `location` has the home before the step.
@@ -190,9 +211,9 @@ impl AccountDirectory {
         location: &AccountLocation,
         step: &Move,
     ) -> Result<(), AccountError> {
-        let home = step.apply_to(&location.home);
+        let home = self.after(step, &location.home);
         let mut claimed = self.places_at(entry, location)?;
-        claimed.retain(|place| place.path.starts_with(&step.from) && !place.kind.is_borrowed());
+        claimed.retain(|place| self.is_inside(&place.path, &step.from) && !place.kind.is_borrowed());
 
         if step.kind == PlaceKind::Home {
             self.move_home(account, &step.from, &step.to)?;
@@ -201,12 +222,12 @@ impl AccountDirectory {
         }
 
         for Place { path, .. } in &claimed {
-            let to = step.apply_to(path);
-            if !to.starts_with(&home) {
+            let to = self.after(step, path);
+            if !self.is_inside(&to, &home) {
                 self.claimant(account.id).claim(&to)?;
             }
         }
-        record_move(&account.fs, &home, &|path| step.apply_to(path))?;
+        record_move(&account.fs, &home, &|path| self.after(step, path))?;
         for Place { path, .. } in &claimed {
             self.release_claim(path, account.id)?;
         }
@@ -227,8 +248,9 @@ impl AccountDirectory {
 
         // The home's own journal shows where the store around it has gone.
         let recorded_home = entry.stored().map(|placement| self.absolute(&placement.home));
-        let took_home = recorded_home
-            .is_some_and(|home| home.starts_with(&step.from) && step.apply_to(&home) == account.home());
+        let took_home = recorded_home.is_some_and(|home| {
+            self.is_inside(&home, &step.from) && self.is_same(&self.after(step, &home), account.home())
+        });
         let is_claimed = self.claimant_of(&step.to)? == Some(account.id);
         let may_be_absent = !matches!(step.kind, PlaceKind::Store | PlaceKind::Alternative);
         if took_home

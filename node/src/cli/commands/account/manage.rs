@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::Args;
 
+use crate::accounts::homes::directory::AccountDirectory;
 use crate::admin::AdminError;
 use crate::admin::accounts::{AccountEntry, AccountList, ListAccounts};
 use crate::admin::deletion::{AccountDeleted, AccountMerged, CheckDeletion, DeleteAccount, MergeAccount};
@@ -95,7 +96,7 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, Admi
     let row = |entry: AccountEntry| {
         let used = if entry.used { "yes" } else { "no" };
         let has_user = entry.has_user.map_or("unknown", |has_user| if has_user { "yes" } else { "no" });
-        let others = other_places(&entry);
+        let others = other_places(&context.running.services.directory, &entry);
         [
             entry.user,
             entry.account,
@@ -123,9 +124,11 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, Admi
 }
 
 /// The places that are not in the home which the list shows.
-fn other_places(entry: &AccountEntry) -> String {
+fn other_places(directory: &AccountDirectory, entry: &AccountEntry) -> String {
     let Some(places) = &entry.places else { return "unknown".to_owned() };
-    let is_in_home = |path: &str| entry.home.as_ref().is_some_and(|home| Path::new(path).starts_with(home));
+    let is_in_home = |path: &str| {
+        entry.home.as_ref().is_some_and(|home| directory.is_inside(Path::new(path), Path::new(home)))
+    };
     let paths: Vec<&str> =
         places.iter().map(|place| place.path.as_str()).filter(|path| !is_in_home(path)).collect();
     paths.join(" ")

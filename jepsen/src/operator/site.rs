@@ -395,15 +395,21 @@ impl Site {
         serde_json::from_slice(&output.stdout).with_context(|| format!("`roost {line}` printed no JSON"))
     }
 
-    /// Removes a user's home, as `rm -rf` does.
-    pub(super) fn remove_home(&self, address: &str) -> Result<()> {
+    /// Removes a user's places of these kinds, as `rm -rf` does.
+    pub(super) fn remove_places(&self, address: &str, kinds: &[&str]) -> Result<()> {
         let listed = self.roost(&format!("account list {address}"))?;
-        let home = Path::new(listed[0]["home"].as_str().context("the account has no home")?);
-        ensure!(home.starts_with(&self.dir), "{} is outside the site", home.display());
+        let places = listed[0]["places"].as_array().context("the account has no places")?;
 
-        self.note(&format!("rm -rf {}", home.display()));
-        // It fails if the server creates a file meanwhile.
-        wait::until(PATIENCE, || fs::remove_dir_all(home).ok()).context("cannot remove the home")
+        for place in places.iter().filter(|place| kinds.iter().any(|kind| place["kind"] == *kind)) {
+            let path = Path::new(place["path"].as_str().context("a place has no path")?);
+            ensure!(path.starts_with(&self.dir), "{} is outside the site", path.display());
+
+            self.note(&format!("rm -rf {}", path.display()));
+            // It fails if the server creates a file meanwhile.
+            let remove = || (!path.exists() || fs::remove_dir_all(path).is_ok()).then_some(());
+            wait::until(PATIENCE, remove).context("cannot remove the place")?;
+        }
+        Ok(())
     }
 }
 

@@ -54,7 +54,7 @@ fn surplus(run: &Run, site: &Site, kept: &Exports) -> Result<Vec<String>> {
         let is_adopted = message.was_with_dovecot && owner.account == Account::Live;
         // What a hold has kept may stay for `mail.hold`. A hold on a name also keeps its deleted accounts.
         let is_name_held = model.people.iter().any(|person| person.is_held && person.name == owner.name);
-        let is_held = owner.was_held || (owner.account == Account::Deleted && is_name_held);
+        let is_held = owner.was_held || (site.settings.keep_deleted.is_some() && is_name_held);
         !is_held && !is_adopted
     };
     Ok(unused.flatten().filter(is_due).map(|id| model.describe(id)).collect())

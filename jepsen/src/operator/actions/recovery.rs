@@ -103,12 +103,12 @@ fn refill(run: &mut Run, site: SiteId) -> Result<Step> {
     Ok(Step::Taken)
 }
 
-/// Removes a home by mistake, and refills it from the peer.
+/// Removes a home and its store by mistake, and refills them from the peer.
 pub(super) fn repair_home(run: &mut Run) -> Result<Step> {
     let Some(Target { person, site }) = run.pick_target(|_| true) else { return Ok(Step::NotApplicable) };
     run.audit_and_pause()?;
 
-    run.sites[site].remove_home(&person.address())?;
+    run.sites[site].remove_places(&person.address(), &["home", "store"])?;
     run.clients.resume();
     run.visit(person.id, &[Task::Deliver])?;
     run.sites[site].roost(&format!("verify {} --repair", person.address()))?;

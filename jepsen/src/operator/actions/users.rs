@@ -216,7 +216,7 @@ pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
         return Ok(Step::NotApplicable);
     };
 
-    run.sites[site].remove_home(&person.address())?;
+    run.sites[site].remove_places(&person.address(), &["home"])?;
     delete_at(run, &person, site)?;
     run.model().people[person.id].can_return = false;
     Ok(Step::Taken)

@@ -236,7 +236,9 @@ pub(super) fn delete_domain(run: &mut Run) -> Result<Step> {
 }
 
 pub(super) fn delete_at(run: &mut Run, person: &Person, site: SiteId) -> Result<Step> {
-    if person.has_left || run.rng.once_in(2) {
+    // `roost dsync sync -A` fails if an account is not replicated, and late mail would create one.
+    let is_replicated = run.model().rules.replicated.select(&person.address());
+    if person.has_left || run.rng.once_in(2) || !is_replicated {
         remove_user(run, person)?;
         delete_account(run, person, site, Leftover::Nothing)?;
     } else {

@@ -248,11 +248,12 @@ impl NodeContext {
         troubled
     }
 
-    /// Whether a name that a rename freed has left the user database without getting an account. It may have been
-    /// deferred in between, but there is nothing left to repair.
+    /// Whether a name that a rename gave or freed no longer leads to this account, which has never existed. It may have
+    /// been deferred in between, but there is nothing left to repair.
     async fn is_abandoned(&self, account: &Account) -> bool {
-        let record = self.services.directory.catalog.read().entry(&account.key).record;
-        if record.exists() || record.named_at_us() == 0 {
+        let catalog = &self.services.directory.catalog;
+        let record = catalog.read().entry(&account.key).record;
+        if record.exists() || catalog.read().renamed(record.name()).is_none() {
             return false;
         }
 

@@ -300,3 +300,19 @@ fn a_site_that_lacks_the_next_user_of_a_name_does_not_merge_that_account() {
     assert_eq!(b.inbox_subjects(&at("lovelace")), ["before"]);
     assert_eq!(b.inbox_subjects(&at("ada")), ["private"]);
 }
+
+#[test]
+fn the_verdict_forgets_that_a_name_was_deferred_once_a_rename_has_given_it_an_account() {
+    let node = Node::start();
+    set_users(&node, "ada=one");
+    deliver(&node, "ada", "before");
+    shell(&node, "cp -a mail/one mail/two");
+    set_users(&node, "ada=one lovelace=two");
+    assert!(node.deliver_to(&at("lovelace"), "early").starts_with("451 "));
+    assert_eq!(node.roost(&["check"]).code, 1);
+
+    shell(&node, "rm -r mail/two");
+    rename(&node, "ada", "lovelace");
+    set_users(&node, "lovelace=two");
+    eventually("all is well", || (node.roost(&["check"]).code == 0).then_some(()));
+}

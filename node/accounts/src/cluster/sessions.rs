@@ -224,10 +224,18 @@ impl SessionTable {
 
     /// Ends the sessions of a user. Returns how many there were.
     pub fn kick(&self, user: &str, why: &'static str) -> usize {
+        self.kick_if(why, |who| who.user.as_deref() == Some(user))
+    }
+
+    /// Like [`Self::kick`], but spares JMAP's connections, which find the account anew for each request.
+    pub fn kick_bound(&self, user: &str, why: &'static str) {
+        self.kick_if(why, |who| who.user.as_deref() == Some(user) && who.protocol != "jmap");
+    }
+
+    fn kick_if(&self, why: &'static str, is_meant: impl Fn(&LiveSessionInfo) -> bool) -> usize {
         let sessions = self.lock();
-        let theirs = sessions.values().filter(|entry| entry.who.user.as_deref() == Some(user));
         let mut count = 0;
-        for entry in theirs {
+        for entry in sessions.values().filter(|entry| is_meant(&entry.who)) {
             entry.end.send_replace(SessionSignal::Kicked(why));
             count += 1;
         }

@@ -191,8 +191,12 @@ impl Services {
             return Ok(Relocated::Moved(Vec::new()));
         }
 
-        self.sessions.kick(&account.user, RENAMED);
-        match self.registry.retire(account, self.threads.run_to_completion(work)).await?? {
+        self.sessions.kick_bound(&account.user, RENAMED);
+        let outcome = self.registry.retire(account, self.threads.run_to_completion(work)).await??;
+        // A remembered login has the former home.
+        self.sessions.forget_logins();
+
+        match outcome {
             Ok(()) => Ok(Relocated::Moved(moves)),
             Err(error) => {
                 tracing::error!(

@@ -109,6 +109,13 @@ impl Run {
                 let reasons: Vec<_> = problems.filter_map(|problem| problem["reason"].as_str()).collect();
                 return Ok(Finding::Unsettled(format!("{} is not well: {reasons:?}", site.name())));
             }
+
+            // A site is well with a short lag, and says so.
+            let nodes = health["nodes"].as_array().into_iter().flatten();
+            let mut links = nodes.flat_map(|node| node["sites"].as_array().into_iter().flatten());
+            if links.any(|link| link["lag_seconds"].as_f64().is_some_and(|lag| lag > 0.0)) {
+                return Ok(Finding::Unsettled(format!("{} reports a lag", site.name())));
+            }
         }
         Ok(Finding::Sound)
     }

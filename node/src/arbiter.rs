@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, watch};
 use crate::frontend::key_files::{Copies, KeyFiles};
 use crate::frontend::tls;
 use crate::roster::follower;
-use crate::server::reload_socket::{self, ReloadOutcome, ReloadRequest};
+use crate::server::reconfigure::reload_socket::{self, ReloadOutcome, ReloadRequest};
 use crate::server::sockets::Sockets;
 use crate::server::{Misconfigured, http, join_site, options, peer_listener};
 

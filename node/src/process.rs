@@ -16,9 +16,10 @@ use crate::edge;
 use crate::frontend::key_files::KeyFiles;
 use crate::server::admin::CommandRunner;
 use crate::server::privileges::{self, RunAs};
+use crate::server::reconfigure::{follow_settings, reload_socket};
 use crate::server::rehearsal::{self, Scratch};
 use crate::server::sockets::{self, Sockets};
-use crate::server::{Misconfigured, Stop, backup_options, follow_settings, reload_socket};
+use crate::server::{Misconfigured, Stop, options};
 use crate::settings::node_file::NodeFile;
 use crate::telemetry::{activity, logging};
 use crate::volume::{claim, startup_check};
@@ -106,9 +107,9 @@ fn prepare_site(file: &NodeFile, audience: &Audience, run_as: Option<RunAs>) -> 
 
     // Root creates no directory that only the site's settings name.
     if config.backup.to == file.own.backup.to {
-        backup_options::prepare_directory(&config, run_as);
+        options::backup::prepare_directory(&config, run_as);
     } else {
-        privileges::as_node(run_as, || backup_options::prepare_directory(&config, None))?;
+        privileges::as_node(run_as, || options::backup::prepare_directory(&config, None))?;
     }
     Ok(config)
 }

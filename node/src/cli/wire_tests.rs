@@ -20,8 +20,8 @@ use crate::admin::undelete::UndeleteAccount;
 use crate::admin::undo::UndoRemovals;
 use crate::admin::{AccountOperation, ErrorKind, wire};
 use crate::cli::Cli;
-use crate::server::apply_settings::{CheckSettings, TakeSettings};
-use crate::server::restart::RestartNode;
+use crate::server::reconfigure::apply_settings::{CheckSettings, TakeSettings};
+use crate::server::reconfigure::restart::RestartNode;
 
 fn text() -> String {
     "-x".to_owned()

@@ -29,7 +29,7 @@ use crate::frontend::key_files::{Copies, KeyFiles};
 use crate::frontend::listener::{self, ListenerContext};
 use crate::frontend::{protocols, tls};
 use crate::roster::follower;
-use crate::server::reload_socket::{self, ReloadOutcome, ReloadRequest};
+use crate::server::reconfigure::reload_socket::{self, ReloadOutcome, ReloadRequest};
 use crate::server::shutdown::DRAIN_POLL_INTERVAL;
 use crate::server::sockets::Sockets;
 use crate::server::{Misconfigured, http, options, peer_listener};

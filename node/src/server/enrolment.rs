@@ -13,8 +13,8 @@ use rpc::tree::{Handler as _, TreeView};
 use rpc::{PeerIdentity, pki};
 use serde::Serialize;
 
+use super::reconfigure::shared_settings::SharedSettings;
 use super::same_tree::TreeCheck;
-use super::shared_settings::SharedSettings;
 use crate::admin::all_sites::{Answer, Question};
 use crate::context::verdict::DAY_S;
 use crate::context::{NodeContext, settings};

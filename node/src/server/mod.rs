@@ -8,9 +8,6 @@
 //!   commands finish. It makes everything durable, completes the write-back and exits with status 0.
 
 pub mod admin;
-pub(crate) mod apply_settings;
-pub mod backup_options;
-mod check_settings;
 pub mod cluster_log;
 mod control;
 pub mod databases;
@@ -18,7 +15,6 @@ mod deliver_socket;
 pub mod edge_service;
 mod enrolment;
 pub mod follow_roster;
-pub(crate) mod follow_settings;
 pub mod http;
 pub(crate) mod join_site;
 pub(crate) mod mark_restored;
@@ -28,20 +24,13 @@ pub(crate) mod preflight;
 pub mod privileges;
 mod quota_policy;
 pub mod rebuild_cluster;
+pub(crate) mod reconfigure;
 pub mod rehearsal;
-pub mod reload;
-mod reload_plan;
-pub(crate) mod reload_socket;
-pub(crate) mod restart;
 pub mod same_tree;
-pub mod search_options;
-mod sending_options;
 pub mod share_volume;
-mod shared_settings;
 pub(crate) mod shutdown;
 pub mod sockets;
 pub mod startup;
-pub mod storage_options;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -96,6 +85,7 @@ use crate::pool::Pool;
 use crate::rebalance::{self, drain_idle, evacuate, handover};
 use crate::roster::store::RosterStore;
 use crate::server::peer_listener::PeerHandlers;
+use crate::server::reconfigure::{follow_settings, reload};
 use crate::server::sockets::{Sockets, StdListener};
 use crate::services::login_fields::LoginFields;
 use crate::services::private_index::PrivateIndexes;
@@ -367,7 +357,7 @@ fn delivery_filter(
     let mut filter = Filter::new(config, &name, names, sharing, volume, dicts.clone(), programs)
         .map_err(Misconfigured::of)?;
     filter.hooks = hooks;
-    filter.relay = sending_options::relay_of_sieve(config, keys).map_err(Misconfigured::of)?;
+    filter.relay = options::sending::relay_of_sieve(config, keys).map_err(Misconfigured::of)?;
     Ok(filter)
 }
 
@@ -391,12 +381,12 @@ impl ServiceParts {
         let Self { shared, spool, dicts, filter, router } = self;
         Ok(Services {
             auth: Arc::clone(&shared.auth),
-            backups: backup_options::backups(config, keys, spool.encoding())?,
+            backups: options::backup::backups(config, keys, spool.encoding())?,
             standby: Arc::clone(&shared.standby),
             sharing: shared.sharing.clone(),
             revocations: Arc::clone(&shared.revocations),
             pushes: shared.pushes.clone().unwrap_or_default(),
-            relay: sending_options::start_relay_of_clients(config, keys).map_err(Misconfigured::of)?,
+            relay: options::sending::start_relay_of_clients(config, keys).map_err(Misconfigured::of)?,
             spool,
             threads: Arc::clone(&shared.threads),
             homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
@@ -437,11 +427,11 @@ fn assemble(
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
     let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
-    let storage = storage_options::site_storage(&config, &keys)?;
+    let storage = options::storage::site_storage(&config, &keys)?;
     let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
     let threads = Arc::new(IoPool::start(Arc::clone(&watch), workers(&config))?);
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
-    let events = search_options::events(&config, &keys, &metrics, &storage, hooks.clone());
+    let events = options::search::events(&config, &keys, &metrics, &storage, hooks.clone());
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -471,9 +461,9 @@ fn assemble(
         auth,
         slots: FileLimit::current().account_slots(),
         memory_bytes_max: config.limits.account_memory.0,
-        virtuals: search_options::virtual_mailboxes(&config),
-        indexer: search_options::indexer(&config, &keys, &storage).map_err(Misconfigured::of)?,
-        extractors: search_options::extractors(&config, &config_file, &keys).map_err(Misconfigured::of)?,
+        virtuals: options::search::virtual_mailboxes(&config),
+        indexer: options::search::indexer(&config, &keys, &storage).map_err(Misconfigured::of)?,
+        extractors: options::search::extractors(&config, &config_file, &keys).map_err(Misconfigured::of)?,
         events: events.map_err(Misconfigured::of)?,
         storage,
         sharing: protocols::sharing(&config.acl).unwrap_or_default(),
@@ -539,7 +529,7 @@ fn listen(
         Arc::clone(&running.metrics),
         stopping.clone(),
     );
-    let push = sending_options::push(config, &running.keys).map_err(Misconfigured::of)?;
+    let push = options::sending::push(config, &running.keys).map_err(Misconfigured::of)?;
     let front = Arc::new(Frontend {
         services: Arc::clone(&running.services),
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
@@ -736,7 +726,7 @@ fn wait_for_shutdown(
                 _ = terminate.recv() => return Ok(Stop::Terminated),
                 _ = interrupt.recv() => return Ok(Stop::Interrupted),
                 () = running.restart.notified() => return Ok(Stop::ForRestart),
-                _ = hangup.recv() => crate::server::reload::reload(running),
+                _ = hangup.recv() => reload::reload(running),
                 why = running.locking.stopped() => {
                     tracing::error!(why, "the coordination service stopped: nothing can be acknowledged any more");
                     return Err(why);

@@ -18,10 +18,7 @@ use crate::delivery::run_scripts;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
 use crate::roster::{follower, store};
-use crate::server::{
-    Misconfigured, databases, follow_roster, options, peer_listener, privileges, search_options,
-    sending_options, sockets, storage_options,
-};
+use crate::server::{Misconfigured, databases, follow_roster, options, peer_listener, privileges, sockets};
 use crate::settings::node_file::NodeFile;
 use crate::volume::startup_check;
 
@@ -116,23 +113,26 @@ impl PreflightReport {
         self.record_error("", run_scripts::options(config).map(drop));
         self.record_error("", options::quotas(config).map(drop));
         self.record_error("", crate::server::http::access::load_tokens(config, keys).map(drop));
-        self.record_error("", search_options::search_engine(config, keys, Arc::new(DiskFs::new())).map(drop));
-        self.record_error("", search_options::extraction_servers(config, keys).map(drop));
+        self.record_error(
+            "",
+            options::search::search_engine(config, keys, Arc::new(DiskFs::new())).map(drop),
+        );
+        self.record_error("", options::search::extraction_servers(config, keys).map(drop));
         self.record_error("", databases::kerberos(config, keys).map(drop));
         for program in config.auth.post_login.iter().filter_map(|entry| entry.command.first()) {
             self.check_path("auth.post_login", program.as_ref(), EntryKind::File, AccessFlags::X_OK);
         }
-        self.record_error("", search_options::webhooks(config, keys).map(drop));
-        self.record_error("", sending_options::relay_options(config, keys).map(drop));
-        self.record_error("", sending_options::push(config, keys).map(drop));
+        self.record_error("", options::search::webhooks(config, keys).map(drop));
+        self.record_error("", options::sending::relay_options(config, keys).map(drop));
+        self.record_error("", options::sending::push(config, keys).map(drop));
 
-        let encoding = storage_options::encoding(config, keys);
+        let encoding = options::storage::encoding(config, keys);
         if encoding.as_ref().is_ok_and(|encoding| !encoding.can_read_back()) {
-            self.warnings.push(storage_options::UNREADABLE.to_owned());
+            self.warnings.push(options::storage::UNREADABLE.to_owned());
         }
         self.record_error("", encoding.map(drop));
-        self.record_error("", storage_options::bucket(config, keys).map(drop));
-        self.record_error("", crate::server::backup_options::destination(config, keys).map(drop));
+        self.record_error("", options::storage::bucket(config, keys).map(drop));
+        self.record_error("", options::backup::destination(config, keys).map(drop));
 
         for dict in config.dict.iter() {
             self.record_error("", options::dict(dict, keys).map(drop));

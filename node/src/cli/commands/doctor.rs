@@ -17,7 +17,7 @@ use crate::cli::client;
 use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::context::verdict::SiteHealth;
 use crate::sandbox::Confinement;
-use crate::server::reload_socket;
+use crate::server::reconfigure::reload_socket;
 use crate::time;
 use crate::volume::startup_check;
 

@@ -29,7 +29,7 @@ use crate::cli::paths::{absolute_argument, normalize};
 use crate::cli::per_user::UserOutput;
 use crate::cli::select_users::{UserPosition, UserSelector};
 use crate::cli::target::CommandTarget;
-use crate::server::storage_options::name_escape;
+use crate::server::options::storage::name_escape;
 use crate::time;
 
 /// Maximum number of missing messages listed in the error text.

@@ -23,7 +23,7 @@ use crate::admin::login::{FlushAuthCache, TestLogin};
 use crate::admin::sessions::KickUser;
 use crate::frontend::protocols;
 use crate::server::load_config;
-use crate::server::reload::ReloadConfig;
+use crate::server::reconfigure::reload::ReloadConfig;
 
 /// Run a doveadm command, for control panels and scripts that were written for Dovecot
 ///

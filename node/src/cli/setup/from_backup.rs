@@ -27,7 +27,7 @@ use crate::cli::client::{self, CommandInput};
 use crate::cli::exit::{Exit, print_line};
 use crate::context::verdict::SiteHealth;
 use crate::frontend::key_files::KeyFiles;
-use crate::server::backup_options;
+use crate::server::options;
 use crate::settings::keys::{overlay, set};
 use crate::settings::saved::SavedSettings;
 use crate::settings::scripts::Scripts;
@@ -120,7 +120,7 @@ fn unfinished(kind: ErrorKind, why: &str) -> AdminError {
 
 fn read_settings(access: &config::Backup) -> Result<SavedSettings, AdminError> {
     let config = Config { backup: access.clone(), ..Config::default() };
-    let tree = backup_options::destination(&config, &KeyFiles::default()).map_err(misconfigured)?;
+    let tree = options::backup::destination(&config, &KeyFiles::default()).map_err(misconfigured)?;
     let tree = tree.ok_or_else(|| AdminError::usage("--from-backup needs a location"))?;
 
     let json = Repository::open(Arc::clone(&tree), Encoding::default())?.settings()?.ok_or_else(|| {

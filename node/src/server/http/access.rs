@@ -17,7 +17,7 @@ use config::Config;
 
 use crate::context::tokens::{ApiClient, Tokens, is_same};
 use crate::frontend::key_files::KeyFiles;
-use crate::server::search_options::secret;
+use crate::server::options::search::secret;
 
 const TOKEN_BYTES_MIN: usize = 8;
 /// A request with one of these has passed a proxy, so it may come from any host.

@@ -15,7 +15,8 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{SelectedUsers, UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
-use crate::server::{follow_settings, mark_restored};
+use crate::server::mark_restored;
+use crate::server::reconfigure::follow_settings;
 
 #[derive(Debug, Args)]
 pub(crate) struct AffectedUsers {

@@ -23,7 +23,7 @@ use crate::cli::Globals;
 use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::cli::progress::ProgressDisplay;
 use crate::frontend::key_files::KeyFiles;
-use crate::server::{databases, load_config, privileges, sockets, storage_options};
+use crate::server::{databases, load_config, options, privileges, sockets};
 use crate::time;
 
 /// What opening a file costs a disk.
@@ -99,7 +99,7 @@ pub(crate) fn run(args: &AdoptArgs, globals: &Globals) -> Result<Exit, AdminErro
 /// Reads the files that only root may read, and then drops root.
 fn become_node(config: &Config) -> Result<(Authenticator, StorageOptions)> {
     let keys = Arc::new(KeyFiles::copy(config));
-    let encoding = storage_options::encoding(config, &keys)?;
+    let encoding = options::storage::encoding(config, &keys)?;
     let run_as = privileges::run_as(config.node.run_as.as_deref())?;
     if owners::first_valid_uid(config).is_some() {
         sockets::create_directory(&config.mail.root, run_as)?;
@@ -108,7 +108,7 @@ fn become_node(config: &Config) -> Result<(Authenticator, StorageOptions)> {
     privileges::start_passwd_reader(config)?;
     privileges::become_node(config, run_as, || Ok(()))?;
     let storage =
-        StorageOptions { encoding, name_escape: storage_options::name_escape(config), ..Default::default() };
+        StorageOptions { encoding, name_escape: options::storage::name_escape(config), ..Default::default() };
     Ok((databases::open_for_lookups(config, &keys)?, storage))
 }
 

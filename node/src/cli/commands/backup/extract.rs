@@ -25,7 +25,7 @@ use crate::cli::Globals;
 use crate::cli::commands::release::{self, ReleaseBodies, ReleasedBody};
 use crate::cli::exit::{Exit, print_line};
 use crate::cli::progress::ProgressDisplay;
-use crate::server::{backup_options, load_config};
+use crate::server::{load_config, options};
 use crate::time;
 
 /// Write a backup as a plain Maildir, without a running node
@@ -99,7 +99,7 @@ pub(crate) fn run(args: &ExtractArgs, globals: &Globals) -> Result<Exit, AdminEr
 }
 
 fn open(config: &Config) -> Result<Repository, AdminError> {
-    backup_options::open_repository(config).map_err(|error| match error.downcast::<backup::Error>() {
+    options::backup::open_repository(config).map_err(|error| match error.downcast::<backup::Error>() {
         Ok(error) => error.into(),
         Err(error) => AdminError::new(ErrorKind::Config, format!("{error:#}")),
     })

@@ -5,8 +5,8 @@ use serde_json::json;
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
 use crate::cli::exit::{Exit, eprint_line, print_line};
-use crate::server::follow_settings;
 use crate::server::rebuild_cluster::Purpose;
+use crate::server::reconfigure::follow_settings;
 
 pub(crate) fn run(globals: &Globals, purpose: Purpose) -> Result<Exit, AdminError> {
     let config = follow_settings::read_file(&globals.config_file())

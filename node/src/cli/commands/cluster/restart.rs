@@ -17,7 +17,7 @@ use crate::cli::output::Context;
 use crate::cli::{Globals, client, prompt};
 use crate::context::report::NodeReport;
 use crate::context::verdict::SiteHealth;
-use crate::server::restart::RestartNode;
+use crate::server::reconfigure::restart::RestartNode;
 use crate::time;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -11,7 +11,7 @@ use crate::cli::client::{self, CommandInput};
 use crate::cli::exit::{Exit, eprint_line};
 use crate::cli::output::Context;
 use crate::cli::{Globals, prompt};
-use crate::server::apply_settings::{self, CheckSettings, SettingsApplied, TakeSettings, Terms};
+use crate::server::reconfigure::apply_settings::{self, CheckSettings, SettingsApplied, TakeSettings, Terms};
 use crate::settings::node_file::NodeFile;
 use crate::settings::scripts::{self, NamedScript, Script, Scripts};
 use crate::settings::{SiteSettings, keys};

@@ -16,7 +16,8 @@ use crate::cli::Globals;
 use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::cli::output::Context;
 use crate::server::preflight::{self, PreflightReport};
-use crate::server::{follow_settings, load_config, privileges};
+use crate::server::reconfigure::follow_settings;
+use crate::server::{load_config, privileges};
 use crate::settings::node_file::NodeFile;
 
 #[derive(Debug, Subcommand)]

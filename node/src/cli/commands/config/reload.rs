@@ -10,8 +10,9 @@ use crate::cli::client::{self, CommandInput};
 use crate::cli::exit::{Exit, print_line};
 use crate::cli::output::Context;
 use crate::frontend::key_files::Copies;
-use crate::server::reload::{self, ReloadConfig, ReloadReply};
-use crate::server::{privileges, reload_socket};
+use crate::server::privileges;
+use crate::server::reconfigure::reload::{self, ReloadConfig, ReloadReply};
+use crate::server::reconfigure::reload_socket;
 use crate::settings::node_file::NodeFile;
 
 pub(crate) fn send(globals: &Globals) -> Result<Exit, AdminError> {

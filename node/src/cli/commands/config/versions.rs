@@ -10,7 +10,7 @@ use crate::admin::AdminError;
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::table::table;
-use crate::server::apply_settings;
+use crate::server::reconfigure::apply_settings;
 use crate::settings::difference;
 use crate::settings::history::Revision;
 use crate::time::format;

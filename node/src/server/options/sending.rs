@@ -10,7 +10,7 @@ use nfs_compat::DiskFs;
 use tls_trust::{Authorities, Check};
 use tokio_rustls::TlsConnector;
 
-use super::search_options::secret;
+use super::search::secret;
 use crate::frontend::jmap::push::{PushOptions, ServerKey};
 use crate::frontend::key_files::KeyFiles;
 use crate::relay::{Encryption, Probing, Relay, RelayLogin, RelayOptions};
@@ -22,7 +22,7 @@ fn authorities(key: &str, path: &Path, keys: &KeyFiles) -> Result<Authorities> {
 }
 
 /// The options of `[relay]`.
-pub(super) fn relay_options(config: &Config, keys: &KeyFiles) -> Result<RelayOptions> {
+pub(crate) fn relay_options(config: &Config, keys: &KeyFiles) -> Result<RelayOptions> {
     let relay = &config.relay;
     let connector = || {
         let ca = relay.ca.as_ref().map(|path| authorities("relay.ca", path, keys)).transpose()?;
@@ -41,14 +41,14 @@ pub(super) fn relay_options(config: &Config, keys: &KeyFiles) -> Result<RelayOpt
 }
 
 /// Sieve has its own relay, so that an MTA which hangs on its mail is still tried for the mail of clients.
-pub(super) fn relay_of_sieve(config: &Config, keys: &KeyFiles) -> Result<Option<Relay>> {
+pub(crate) fn relay_of_sieve(config: &Config, keys: &KeyFiles) -> Result<Option<Relay>> {
     if config.sieve.submission.is_some() {
         return Ok(Relay::new(config.sieve.submission.as_slice(), RelayOptions::default()));
     }
     Ok(Relay::new(&config.relay.to, RelayOptions { names_clients: false, ..relay_options(config, keys)? }))
 }
 
-pub(super) fn start_relay_of_clients(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<Relay>>> {
+pub(crate) fn start_relay_of_clients(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<Relay>>> {
     let (to, probing) = match &config.jmap.submission {
         Some(to) => (std::slice::from_ref(to), Probing::AfterFailure),
         None => (&config.relay.to[..], Probing::Always),
@@ -59,7 +59,7 @@ pub(super) fn start_relay_of_clients(config: &Config, keys: &KeyFiles) -> Result
 }
 
 /// `None` if push is off.
-pub(super) fn push(config: &Config, keys: &KeyFiles) -> Result<Option<PushOptions>> {
+pub(crate) fn push(config: &Config, keys: &KeyFiles) -> Result<Option<PushOptions>> {
     let push = &config.jmap.push;
     let Some(path) = &push.key else { return Ok(None) };
     let pem = keys.read(&DiskFs::new(), path).context("jmap.push.key")?;

@@ -22,7 +22,7 @@ use crate::integrations::events::{EventQueue, Webhook, WebhookOptions};
 use crate::integrations::extractors::Extractors;
 use crate::telemetry::metrics::Metrics;
 
-pub(super) fn secret(key: &str, value: &SecretText, keys: &KeyFiles) -> Result<String> {
+pub(crate) fn secret(key: &str, value: &SecretText, keys: &KeyFiles) -> Result<String> {
     Ok(userdb::read_secret(key, value, &|path| {
         keys.read(&DiskFs::new(), path).map_err(std::io::Error::other)
     })?)
@@ -63,7 +63,7 @@ pub fn search_engine(
     })
 }
 
-pub(super) fn indexer(
+pub(crate) fn indexer(
     config: &Config,
     keys: &KeyFiles,
     storage: &SiteStorage,
@@ -72,12 +72,12 @@ pub(super) fn indexer(
 }
 
 /// The server of each entry of `search.extract` that has one.
-pub(super) fn extraction_servers(config: &Config, keys: &KeyFiles) -> Result<Vec<Option<HttpEndpoint>>> {
+pub(crate) fn extraction_servers(config: &Config, keys: &KeyFiles) -> Result<Vec<Option<HttpEndpoint>>> {
     let open = |url| Ok(endpoint("search.extract.url", Some(url), config.search.ca.as_deref(), keys)?.0);
     config.search.extract.iter().map(|entry| entry.url.as_ref().map(open).transpose()).collect()
 }
 
-pub(super) fn extractors(
+pub(crate) fn extractors(
     config: &Config,
     config_file: &Path,
     keys: &KeyFiles,
@@ -108,7 +108,7 @@ pub fn webhooks(config: &Config, keys: &KeyFiles) -> Result<Vec<WebhookOptions>>
     config.events.webhook.iter().enumerate().map(options).collect()
 }
 
-pub(super) fn events(
+pub(crate) fn events(
     config: &Config,
     keys: &KeyFiles,
     metrics: &Arc<Metrics>,
@@ -124,7 +124,7 @@ pub(super) fn events(
     })))
 }
 
-pub(super) fn virtual_mailboxes(config: &Config) -> Vec<Arc<VirtualDefinition>> {
+pub(crate) fn virtual_mailboxes(config: &Config) -> Vec<Arc<VirtualDefinition>> {
     let define = |mailbox: &config::VirtualMailbox| {
         // The keys that need a view are not allowed here.
         let key = mailbox.key().ok()?;

@@ -18,15 +18,15 @@ const OF_THIS_NODE: &str = "node.id node.name node.weight cluster.member cluster
 const OF_THIS_SITE: &str = "backup mail.objects search.url search.ca api.tokens metrics.token listen.admin_http \
     replication.site replication.standby_imap cluster.tls.revoked";
 
-pub(super) struct SharedSettings {
-    pub(super) table: Table,
-    pub(super) withheld: Vec<String>,
+pub(crate) struct SharedSettings {
+    pub(crate) table: Table,
+    pub(crate) withheld: Vec<String>,
     /// Set if the site keeps one copy of its settings.
-    pub(super) scripts: Option<Scripts>,
+    pub(crate) scripts: Option<Scripts>,
 }
 
 impl SharedSettings {
-    pub(super) fn for_role(config: &Config, file: &Path, role: &InvitedRole) -> Result<Self> {
+    pub(crate) fn for_role(config: &Config, file: &Path, role: &InvitedRole) -> Result<Self> {
         let mut shared = match role {
             InvitedRole::Edge | InvitedRole::Arbiter => {
                 Self { table: Table::new(), withheld: Vec::new(), scripts: None }

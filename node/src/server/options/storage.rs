@@ -10,10 +10,10 @@ use nfs_compat::{DiskFs, Fs};
 use objects::SiteBucket;
 use store::transform::{CompressionFormat, Encoding};
 
-use super::Misconfigured;
-use super::search_options::secret;
+use super::search::secret;
 use crate::accounts::homes::storage::SiteStorage;
 use crate::frontend::key_files::KeyFiles;
+use crate::server::Misconfigured;
 
 /// The file in `state_dir` with the key of the caches, wrapped like the key of a message.
 const CACHE_KEY: &str = "cache-key";
@@ -24,7 +24,7 @@ pub(crate) fn name_escape(config: &Config) -> store::format::maildir::NameEscape
     store::format::maildir::NameEscape(config.mail.name_escape.as_ref().and_then(|text| text.chars().next()))
 }
 
-pub(super) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStorage> {
+pub(crate) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStorage> {
     let encoding = encoding(config, keys).map_err(Misconfigured::of)?;
     if !encoding.can_read_back() {
         tracing::error!("{UNREADABLE}");
@@ -65,7 +65,7 @@ pub fn encoding(config: &Config, keys: &KeyFiles) -> Result<Encoding> {
 }
 
 /// Reads the secrets of a connection. Errors name their keys in `section`.
-pub(super) fn access(
+pub(crate) fn access(
     section: &str,
     connection: &config::Objects,
     keys: &KeyFiles,

@@ -9,9 +9,9 @@ use nfs_compat::{DiskFs, Fs as _, Space};
 use objects::ObjectTree;
 use store::transform::Encoding;
 
-use super::privileges::RunAs;
-use super::{Misconfigured, options, sockets, storage_options};
 use crate::frontend::key_files::KeyFiles;
+use crate::server::privileges::RunAs;
+use crate::server::{Misconfigured, options, sockets};
 use crate::services::backup::Backups;
 use crate::services::backup::status::StatusFile;
 
@@ -28,7 +28,7 @@ pub fn destination(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<dyn Fi
         }
         Some(BackupDestination::Bucket(url)) => {
             let connection = config.backup.connection(url, &config.mail.objects);
-            let access = storage_options::access("backup", &connection, keys)?;
+            let access = options::storage::access("backup", &connection, keys)?;
             let access = access.context("backup.to needs access_key and secret_key")?;
             Some(Arc::new(ObjectTree::new(&access).context("backup.to")?))
         }
@@ -70,7 +70,7 @@ pub fn prepare_directory(config: &Config, run_as: Option<RunAs>) {
     }
 }
 
-pub(super) fn backups(config: &Config, keys: &KeyFiles, encoding: &Encoding) -> Result<Backups> {
+pub(crate) fn backups(config: &Config, keys: &KeyFiles, encoding: &Encoding) -> Result<Backups> {
     Ok(Backups::new(config, destination(config, keys).map_err(Misconfigured::of)?, encoding.clone())?)
 }
 
@@ -79,5 +79,5 @@ pub(super) fn backups(config: &Config, keys: &KeyFiles, encoding: &Encoding) -> 
 pub fn open_repository(config: &Config) -> Result<Repository> {
     let keys = KeyFiles::default();
     let tree = destination(config, &keys)?.context("backup.to is not set")?;
-    Ok(Repository::open(tree, storage_options::encoding(config, &keys)?)?)
+    Ok(Repository::open(tree, options::storage::encoding(config, &keys)?)?)
 }

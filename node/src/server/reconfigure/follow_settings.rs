@@ -8,13 +8,13 @@ use nfs_compat::{DiskFs, Fs};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::privileges::{self, RunAs};
 use super::reload::{self, Reloaded};
-use super::{Misconfigured, sockets};
 use crate::admin::{AdminError, ErrorKind};
 use crate::context::NodeContext;
 use crate::frontend::key_files::{Copies, KeyFiles};
 use crate::roster::store::RosterStore;
+use crate::server::privileges::{self, RunAs};
+use crate::server::{Misconfigured, sockets};
 use crate::settings::history::{self, History};
 use crate::settings::node_file::NodeFile;
 use crate::settings::running::{RunningSettings, SettingsStatus};
@@ -59,7 +59,7 @@ pub(crate) fn read_file(path: &std::path::Path) -> Result<NodeFile, Vec<String>>
     Ok(file)
 }
 
-pub(super) fn at_start(
+pub(crate) fn at_start(
     file: Option<NodeFile>,
     roster: &RosterStore,
     fs: &Arc<dyn Fs>,
@@ -77,7 +77,7 @@ pub(super) fn at_start(
     Ok(RunningSettings { history, file: file.map(Arc::new).into(), status: status.into() })
 }
 
-pub(super) async fn run(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
     while tokio::time::timeout(REFRESH_EVERY, ended.wait_for(|ended| *ended)).await.is_err() {
         // The verdict reports a failure.
         let _ = take_newest(&node).await;
@@ -85,7 +85,7 @@ pub(super) async fn run(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>
 }
 
 /// Applies the newest version, unless the node has it.
-pub(super) async fn take_newest(node: &Arc<NodeContext>) -> Result<(), AdminError> {
+pub(crate) async fn take_newest(node: &Arc<NodeContext>) -> Result<(), AdminError> {
     let running = Arc::clone(node);
     let taken = node.services.threads.run_for_site(move || take_and_reload(&running)).await?;
     taken.map_err(|why| AdminError::new(ErrorKind::Config, why))

@@ -18,9 +18,7 @@ use rpc::tls::NodeTls;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::http::access::load_tokens;
 use super::reload_plan::{changed, live_part};
-use super::{follow_roster, options, peer_listener};
 use crate::accounts::quota::Quotas;
 use crate::admin::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::context::NodeContext;
@@ -28,6 +26,8 @@ use crate::context::tokens::Tokens;
 use crate::delivery::rules::DeliveryRules;
 use crate::frontend::key_files::{Copies, KeyFiles, StaleFile};
 use crate::frontend::tls;
+use crate::server::http::access::load_tokens;
+use crate::server::{follow_roster, options, peer_listener};
 use crate::settings::keys::is_below_any;
 use crate::settings::node_file::NodeFile;
 use crate::settings::taken::TakenSettings;
@@ -38,7 +38,7 @@ pub(crate) const HANDED_BYTES_MAX: u32 = 64 << 20;
 
 /// The keys that changed in a reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reloaded {
+pub(crate) struct Reloaded {
     pub applied: Vec<String>,
     pub needs_restart: Vec<String>,
     pub stale_files: Vec<StaleFile>,
@@ -97,7 +97,7 @@ pub(crate) fn refused(errors: &[String]) -> AdminError {
 }
 
 /// Reloads the configuration and logs the result.
-pub fn reload(running: &Arc<NodeContext>) {
+pub(crate) fn reload(running: &Arc<NodeContext>) {
     match apply(running, &Copies::default()) {
         Ok(reloaded) => {
             tracing::info!(applied = ?reloaded.applied, "configuration reloaded");
@@ -117,7 +117,7 @@ pub fn reload(running: &Arc<NodeContext>) {
 }
 
 /// Reloads the configuration. `handed` has the files that root has read for the node. Fails with the errors.
-pub fn apply(running: &NodeContext, handed: &Copies) -> Result<Reloaded, Vec<String>> {
+pub(crate) fn apply(running: &NodeContext, handed: &Copies) -> Result<Reloaded, Vec<String>> {
     let _one_at_a_time = follow_roster::TRUST_CHANGE.lock();
     let file = NodeFile::read(&running.config_file)?;
     let taken = file.taken()?;

@@ -1,5 +1,10 @@
 //! Converts the configuration into the options of the lower crates, which do not read it themselves.
 
+pub mod backup;
+pub mod search;
+pub(super) mod sending;
+pub mod storage;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -138,7 +143,7 @@ pub fn auth(config: &Config, keys: &KeyFiles, decoy_secret: [u8; 32]) -> Result<
     let mut config = config.clone();
     for entry in config.auth.passdb.0.iter_mut().chain(&mut config.auth.userdb.0) {
         if let Some(config::ShownSecret(password)) = &mut entry.password {
-            let text = super::search_options::secret("auth.passdb.password", password, keys)?;
+            let text = search::secret("auth.passdb.password", password, keys)?;
             anyhow::ensure!(!text.is_empty() || entry.deny == Some(true), "auth.passdb.password is empty");
             *password = SecretText::Inline(text);
         }

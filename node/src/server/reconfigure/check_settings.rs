@@ -8,10 +8,10 @@ use nfs_compat::{DiskFs, ErrorKind, Fs};
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
 
-use super::preflight;
 use super::reload_plan::{changed, live_part};
 use crate::context::{NodeContext, contents};
 use crate::frontend::key_files;
+use crate::server::preflight;
 use crate::settings::node_file::NodeFile;
 use crate::settings::taken::TakenSettings;
 use crate::settings::{SiteSettings, scripts};

@@ -101,7 +101,8 @@ pub(crate) fn reload_with(
     apply: impl FnOnce(Config, &KeyFiles) -> anyhow::Result<()>,
 ) -> ReloadOutcome {
     let reload = || {
-        let config = super::load_config(config_file).map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
+        let config =
+            crate::server::load_config(config_file).map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
         let renewals = keys.renewals(&config, handed);
         let renewed = Arc::new(keys.with(&renewals));
 

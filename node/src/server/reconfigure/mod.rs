@@ -1,0 +1,10 @@
+//! Changes to a running node's configuration: the site's settings, reloads and restarts.
+
+pub(crate) mod apply_settings;
+mod check_settings;
+pub(crate) mod follow_settings;
+pub(crate) mod reload;
+mod reload_plan;
+pub(crate) mod reload_socket;
+pub(crate) mod restart;
+pub(super) mod shared_settings;

@@ -20,7 +20,7 @@ pub trait VolumeIo: Send + Sync {
     /// Whether free space has fallen into the reserve, so that new mail must be refused.
     fn is_full(&self) -> bool;
 
-    /// Runs a blocking job and waits for it. Fails if the volume is or becomes suspended.
+    /// Runs a blocking job that belongs to no one account, and waits for it. Fails if the volume is or becomes suspended.
     async fn submit(&self, class: IoClass, job: Box<dyn FnOnce() + Send>) -> Result<(), NotRun>;
 }
 
@@ -38,11 +38,20 @@ impl dyn VolumeIo {
 }
 
 /// Selects the thread pool, so that one kind of work cannot take the threads of another.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoClass {
+    /// A client waits for it.
+    Session,
+    /// It cannot be abandoned, such as the rest of a partly sent response, or the move of a home. It waits for a
+    /// suspended volume, and then runs on the sessions' threads.
+    MustFinish,
+    /// Like a session's, at a lower priority.
+    Search,
+    /// An operator's, whose output may be read slowly.
     Command,
-    Replication,
-    /// Catch-up, which gives way to the work of users.
+    /// The site's own work: replication, the catalog, deletions, renames, the roster and the settings.
+    Site,
+    /// Catch-up, backups and indexing, at the lowest priority.
     Background,
 }
 

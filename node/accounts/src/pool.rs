@@ -16,6 +16,7 @@ use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use store::volume_io::IoClass;
 use tokio::sync::oneshot;
 
 use crate::time;
@@ -73,21 +74,14 @@ pub trait Job: Send + Sync {
     fn run(self: Arc<Self>);
 }
 
-/// The nice value of a pool's threads. Linux derives their I/O priority from it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Priority {
-    Normal = 0,
-    Search = 10,
-    Background = 15,
-}
-
 /// A job queue with worker threads that start on demand.
 pub struct Pool {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    priority: Priority,
+    /// Linux derives the threads' I/O priority from it.
+    nice: i32,
     name: &'static str,
     queue: Mutex<Queue>,
 }
@@ -122,13 +116,20 @@ impl Pool {
     /// Starts a pool with one thread that can grow to `threads_max`. The OS shows the first 15 characters of
     /// a thread's name.
     pub fn start(name: &'static str, threads_max: usize) -> io::Result<Self> {
-        Self::with_priority(name, threads_max, Priority::Normal)
+        Self::of_class(name, threads_max, IoClass::Session)
     }
 
-    /// Threads that a job starts inherit the priority, so a job must not queue work in a pool of higher priority.
-    pub fn with_priority(name: &'static str, threads_max: usize, priority: Priority) -> io::Result<Self> {
+    /// Starts a pool with the priority of that class. Threads that a job starts inherit it, so a job must not queue work
+    /// in a pool of higher priority.
+    pub fn of_class(name: &'static str, threads_max: usize, class: IoClass) -> io::Result<Self> {
+        let nice = match class {
+            IoClass::Session | IoClass::MustFinish | IoClass::Command | IoClass::Site => 0,
+            IoClass::Search => 10,
+            IoClass::Background => 15,
+        };
+
         let queue = Mutex::new(Queue { threads_max, ..Queue::default() });
-        let shared = Arc::new(Shared { name, priority, queue });
+        let shared = Arc::new(Shared { name, nice, queue });
         shared.start_thread(&mut shared.queue.lock())?;
         Ok(Self { shared })
     }
@@ -309,9 +310,9 @@ impl Queue {
 }
 
 fn work(shared: &Arc<Shared>) {
-    if cfg!(target_os = "linux") && shared.priority != Priority::Normal {
+    if cfg!(target_os = "linux") && shared.nice != 0 {
         // This fails only if the whole node runs at a still lower priority.
-        let _ = rustix::process::setpriority_process(None, shared.priority as i32);
+        let _ = rustix::process::setpriority_process(None, shared.nice);
     }
 
     let this = thread::current();

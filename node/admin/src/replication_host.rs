@@ -27,7 +27,7 @@ use crate::cluster::router::AccountRoute;
 use crate::context::NodeContext;
 use crate::pool::Urgency;
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// A survey is spread over several threads, because each waits for the file server most of the time.
 const VERSIONS_AT_ONCE: usize = 16;
@@ -59,7 +59,8 @@ impl Host for NodeContext {
         let home = self.services.homes.home(user)?;
         let fs = self.services.fs_of(user);
         let load = self.services.directory.loads.of(account_id(&user.account), user.user.as_str(), &home);
-        let exists = self.services.threads.run_for(&load, IoKind::Site, move || fs.exists(&home)).await;
+        let exists =
+            self.services.threads.run(Whose::Account(&load), IoClass::Site, move || fs.exists(&home)).await;
         exists?.map_err(HostError::from)
     }
 
@@ -79,7 +80,7 @@ impl Host for NodeContext {
             let load = directory.load_of(&entry);
             let witness = witness::known(&self.locking, entry.record.id());
             let version = move || directory.closed_version(&entry, &witness?);
-            match self.services.threads.run_for(&load, IoKind::Site, version).await {
+            match self.services.threads.run(Whose::Account(&load), IoClass::Site, version).await {
                 Err(NotRun::Stuck) => Ok(None),
                 version => version,
             }
@@ -162,7 +163,7 @@ impl SiteCatalog for NodeContext {
         // Logins wait for the records, and mail must stay readable. The next start pulls them again.
         let directory = Arc::clone(&self.services.directory);
         let recover = move || entries.into_iter().try_for_each(|entry| directory.recover(entry).map(drop));
-        Ok(self.services.threads.run_for_site(recover).await??)
+        Ok(self.services.threads.run(Whose::Node, IoClass::Site, recover).await??)
     }
 
     async fn settle(&self, key: &UserName) -> Result<(), HostError> {

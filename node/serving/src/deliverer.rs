@@ -33,7 +33,7 @@ use crate::pool::Urgency;
 use crate::services::Services;
 use crate::telemetry::metrics::{ByResult, Metrics};
 use crate::time;
-use crate::volume::io_pool::IoPool;
+use crate::volume::io_pool::{IoClass, IoPool, Whose};
 
 /// Time limit for the owner to store a message and reply. MTAs wait ten minutes (RFC 5321 §4.5.3.2.6).
 const TRANSFER_WAIT: Duration = Duration::from_secs(300);
@@ -345,7 +345,7 @@ impl<'a> Deliverer<'a> {
             return Ok(());
         }
         let file = Arc::clone(body);
-        match self.threads.run(move || file.durable_path().map(drop)).await {
+        match self.threads.run(Whose::Node, IoClass::Session, move || file.durable_path().map(drop)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) if error.is_full() => Err(Refused::NoSpace(error.to_string())),
             Ok(Err(error)) => Err(Refused::NotStored(error.to_string())),

@@ -17,6 +17,7 @@ use crate::frontend::key_files::KeyFiles;
 use crate::roster::messages::{Patience, Request, ask_site, describe};
 use crate::roster::store::{self, RosterStore};
 use crate::roster::{Member, Roster};
+use crate::volume::io_pool::{IoClass, Whose};
 use crate::volume::startup_check;
 
 const REFRESH_EVERY: Duration = Duration::from_secs(2);
@@ -121,7 +122,7 @@ async fn apply(node: &Arc<NodeContext>, roster: &Roster, ended: &watch::Receiver
         let _entered = runtime.enter();
         replicator.set_peers(&config.replication.site)
     };
-    node.services.threads.run_for_site(set_peers).await??;
+    node.services.threads.run(Whose::Node, IoClass::Site, set_peers).await??;
     node.replicator.start_added(node.clone(), ended);
     Ok(())
 }

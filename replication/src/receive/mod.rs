@@ -513,7 +513,7 @@ impl InboundStream<'_> {
         &self,
         work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
     ) -> Result<T, ReplicationError> {
-        let done = self.receiver.host.volume().run(IoClass::Replication, work).await;
+        let done = self.receiver.host.volume().run(IoClass::Site, work).await;
         done?.map_err(ReplicationError::from)
     }
 

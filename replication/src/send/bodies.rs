@@ -156,7 +156,7 @@ impl StreamSender {
         let Some(host) = self.replicator.host.get() else {
             return Err(StreamEnd::Broken("not started".into()));
         };
-        let class = if is_bulk { IoClass::Background } else { IoClass::Replication };
+        let class = if is_bulk { IoClass::Background } else { IoClass::Site };
         host.volume().run(class, work).await.map_err(|why| StreamEnd::Broken(why.to_string()))
     }
 }

@@ -15,7 +15,7 @@ use super::{Account, Registry};
 use crate::budgets::load::{PendingCall, RecentUsage, STUCK_S};
 use crate::pool::{QueueStatus, Urgency};
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// A node is not ready if no waiting client has got a thread for this long.
 const BLOCKED_AFTER: Duration = Duration::from_secs(5);
@@ -35,10 +35,10 @@ impl Account {
     /// Runs blocking work on the account's files, beside its owner.
     pub async fn run_io<T: Send + 'static>(
         &self,
-        kind: IoKind,
+        class: IoClass,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotRun> {
-        self.shared.threads.run_for(&self.load, kind, work).await
+        self.shared.threads.run(Whose::Account(&self.load), class, work).await
     }
 
     /// Fails if the home hangs. Call this before work that cannot be abandoned, and that other accounts wait for.
@@ -46,7 +46,7 @@ impl Account {
         let fs = Arc::clone(&self.fs);
         let home = self.home().to_owned();
         // An error is an answer too.
-        self.run_io(IoKind::Site, move || drop(fs.fresh_dir_metadata(&home))).await
+        self.run_io(IoClass::Site, move || drop(fs.fresh_dir_metadata(&home))).await
     }
 
     /// Why the account starts no work now.

@@ -13,6 +13,7 @@ use locking::QuorumStatus;
 
 use super::homes::directory::AccountDirectory;
 use super::{Account, now};
+use crate::volume::io_pool::{IoClass, Whose};
 
 impl UserHistory for AccountDirectory {
     fn version(&self) -> u64 {
@@ -39,7 +40,7 @@ impl Account {
 
         let directory = Arc::clone(&self.shared.directory);
         let refresh = move || directory.refresh().map_err(|error| error.to_string());
-        let refreshed = self.shared.threads.run_for_site(refresh).await;
+        let refreshed = self.shared.threads.run(Whose::Node, IoClass::Site, refresh).await;
         refreshed.unwrap_or_else(|why| Err(why.to_string())).map_err(Refused::Unavailable)
     }
 

@@ -6,39 +6,39 @@
 //! - No work is submitted while the volume is suspended. Callers that can retry get an error instead of
 //!   waiting.
 //! - A pool with [`WAITING_MAX`] jobs in its queue refuses further ones.
-//! - A client's job in a home comes through [`IoPool::run_for`], so that a home that hangs holds few threads. The wait for
+//! - A client's job in a home is [`Whose::Account`], so that a home that hangs holds few threads. The wait for
 //!   any other job that may be abandoned ends when it meets a stuck account.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+pub use store::volume_io::IoClass;
 use store::volume_io::NotRun;
 
 use crate::budgets::load::{AccountLoad, StuckAlarm};
-use crate::pool::{Pool, Priority, Urgency};
+use crate::pool::{Pool, Urgency};
 use crate::volume::monitor::VolumeMonitor;
 
 const WAITING_MAX: usize = 65_536;
 /// Maximum concurrent volume operations for admin commands, whose output may be read slowly.
 pub const COMMAND_THREADS: usize = 8;
-/// Maximum concurrent volume operations for replication. A disk can sync many files in the time that one
+/// Maximum concurrent volume operations of [`IoClass::Site`]. A disk can sync many files in the time that one
 /// takes.
 pub const SITE_THREADS: usize = 32;
 
-/// The pool that runs a job for an account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IoKind {
-    /// See [`IoPool::run`].
-    Read,
-    /// See [`IoPool::run_to_completion`].
-    RestOfResponse,
-    /// Like a read, at a lower priority.
-    Search,
-    /// See [`IoPool::run_for_site`].
-    Site,
-    /// See [`IoPool::run_background`].
-    Background,
+type Work = Box<dyn FnOnce() + Send>;
+
+/// Whose work a job is.
+#[derive(Clone, Copy)]
+pub enum Whose<'a> {
+    /// It works on the site's own files, or on those of several accounts.
+    Node,
+    /// It runs within this account's share of the threads, and fails if the account is or becomes stuck.
+    Account(&'a Arc<AccountLoad>),
 }
 
 pub struct IoPool {
@@ -57,47 +57,29 @@ impl IoPool {
             sessions: Pool::start("volume", session_threads)?,
             commands: Pool::start("command", COMMAND_THREADS)?,
             sites: Pool::start("site", SITE_THREADS)?,
-            searches: Pool::with_priority("search", session_threads, Priority::Search)?,
-            background: Pool::with_priority("background", SITE_THREADS, Priority::Background)?,
+            searches: Pool::of_class("search", session_threads, IoClass::Search)?,
+            background: Pool::of_class("background", SITE_THREADS, IoClass::Background)?,
             monitor,
         })
     }
 
-    /// Runs a job for a session. The wait ends with an error if the volume is suspended, so the client must
-    /// not have seen partial output.
+    /// Runs a blocking job and waits for it. Unless it is [`IoClass::MustFinish`], the wait ends with an error when the
+    /// volume is suspended, so a client must not have seen partial output.
     pub async fn run<T: Send + 'static>(
         &self,
+        whose: Whose<'_>,
+        class: IoClass,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotRun> {
-        self.unless_suspended(&self.sessions, work).await
-    }
-
-    /// Runs a job on an account's files, within that account's share of the threads. Fails if the account is or becomes
-    /// stuck.
-    pub async fn run_for<T: Send + 'static>(
-        &self,
-        load: &Arc<AccountLoad>,
-        kind: IoKind,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotRun> {
-        let job = async {
-            let share = load.take_thread().await;
-            let work = move || share.run(work);
-            match kind {
-                IoKind::Read => submit(&self.sessions, work).await,
-                IoKind::Search => submit(&self.searches, work).await,
-                IoKind::Site => submit(&self.sites, work).await,
-                IoKind::Background => submit(&self.background, work).await,
-                IoKind::RestOfResponse => self.run_to_completion(work).await,
-            }
+        let slot = Arc::new(Mutex::new(None));
+        let filled = Arc::clone(&slot);
+        let job = move || {
+            let result = work();
+            *filled.lock() = Some(result);
         };
 
-        tokio::select! {
-            biased;
-            () = self.monitor.wait_suspended(), if kind != IoKind::RestOfResponse => Err(NotRun::Suspended),
-            () = load.wait_stuck() => Err(NotRun::Stuck),
-            done = job => done,
-        }
+        self.dispatch(whose, class, Box::new(job)).await?;
+        slot.lock().take().ok_or(NotRun::Died)
     }
 
     pub fn pools(&self) -> [&Pool; 5] {
@@ -109,45 +91,36 @@ impl IoPool {
         self.sessions.blocked_for()
     }
 
-    /// Like [`Self::run`], at the lowest priority.
-    pub async fn run_background<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotRun> {
-        self.unless_suspended(&self.background, work).await
+    /// Has no type parameter, so that it is compiled once.
+    fn dispatch<'a>(
+        &'a self,
+        whose: Whose<'a>,
+        class: IoClass,
+        work: Work,
+    ) -> BoxFuture<'a, Result<(), NotRun>> {
+        match whose {
+            Whose::Account(load) => self.run_in_share(load, class, work).boxed(),
+            Whose::Node if class == IoClass::MustFinish => self.submit(class, work).boxed(),
+            Whose::Node => self.run_watched(class, work).boxed(),
+        }
     }
 
-    /// Runs a job for an admin command. Fails if the volume is or becomes suspended.
-    pub async fn run_command<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotRun> {
-        self.unless_suspended(&self.commands, work).await
+    async fn run_in_share(&self, load: &Arc<AccountLoad>, class: IoClass, work: Work) -> Result<(), NotRun> {
+        let job = async {
+            let share = load.take_thread().await;
+            self.submit(class, move || share.run(work)).await
+        };
+
+        tokio::select! {
+            biased;
+            () = self.monitor.wait_suspended(), if class != IoClass::MustFinish => Err(NotRun::Suspended),
+            () = load.wait_stuck() => Err(NotRun::Stuck),
+            done = job => done,
+        }
     }
 
-    /// Runs a job for replication. Fails if the volume is or becomes suspended.
-    pub async fn run_for_site<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotRun> {
-        self.unless_suspended(&self.sites, work).await
-    }
-
-    /// Runs a job that cannot be abandoned, such as the rest of a partly sent response. Waits for the volume
-    /// indefinitely.
-    pub async fn run_to_completion<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotRun> {
-        self.monitor.wait_available().await;
-        self.sessions.once(work).await.map_err(|_| NotRun::Died)
-    }
-
-    async fn unless_suspended<T: Send + 'static>(
-        &self,
-        threads: &Pool,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotRun> {
+    /// Gives up on the job when it meets any stuck account.
+    async fn run_watched(&self, class: IoClass, work: Work) -> Result<(), NotRun> {
         if self.monitor.is_suspended() {
             return Err(NotRun::Suspended);
         }
@@ -156,19 +129,30 @@ impl IoPool {
         let armed = alarm.clone();
         tokio::select! {
             biased;
-            done = submit(threads, move || armed.watch(work)) => done?.ok_or(NotRun::Stuck),
+            done = self.submit(class, move || armed.watch(work)) => done?.ok_or(NotRun::Stuck),
             () = alarm.wait() => Err(NotRun::Stuck),
             () = self.monitor.wait_suspended() => Err(NotRun::Suspended),
         }
     }
-}
 
-async fn submit<T: Send + 'static>(
-    threads: &Pool,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, NotRun> {
-    if threads.status(Urgency::Client).waiting >= WAITING_MAX {
-        return Err(NotRun::Overloaded);
+    async fn submit<T: Send + 'static>(
+        &self,
+        class: IoClass,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotRun> {
+        let threads = match class {
+            IoClass::Session | IoClass::MustFinish => &self.sessions,
+            IoClass::Search => &self.searches,
+            IoClass::Command => &self.commands,
+            IoClass::Site => &self.sites,
+            IoClass::Background => &self.background,
+        };
+
+        if class == IoClass::MustFinish {
+            self.monitor.wait_available().await;
+        } else if threads.status(Urgency::Client).waiting >= WAITING_MAX {
+            return Err(NotRun::Overloaded);
+        }
+        threads.once(work).await.map_err(|_| NotRun::Died)
     }
-    threads.once(work).await.map_err(|_| NotRun::Died)
 }

@@ -16,7 +16,7 @@ use super::users::TargetUser;
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::accounts::homes::places::Place;
 use crate::context::NodeContext;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Few enough to leave the user database's connections to logins.
 const LOOKUPS_AT_ONCE: usize = 4;
@@ -163,8 +163,10 @@ async fn places_of(running: &NodeContext, record: &UserRecord) -> Option<Vec<Acc
         Some(places) => places,
         None => {
             let load = directory.load_of(&entry);
-            let read =
-                running.services.threads.run_for(&load, IoKind::Site, move || directory.places(&entry));
+            let read = running
+                .services
+                .threads
+                .run(Whose::Account(&load), IoClass::Site, move || directory.places(&entry));
             read.await.ok()?.ok()?
         }
     };

@@ -17,6 +17,7 @@ use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::accounts::homes::notes::{list_notes, read_note};
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const REASON_BYTES_MAX: usize = 2000;
 const PEER_WAIT: Duration = Duration::from_secs(10);
@@ -86,7 +87,8 @@ async fn change(
         // A crash during an earlier release can have left the file.
         let fs = Arc::clone(&context.running.fs);
         let file = one.account.hold_file();
-        let was_listed = services.threads.run_command(move || fs.unlink(&file).is_ok()).await?;
+        let was_listed =
+            services.threads.run(Whose::Node, IoClass::Command, move || fs.unlink(&file).is_ok()).await?;
         if !was_held && !was_listed {
             return Err(AdminError::new(ErrorKind::NotFound, format!("{} has no legal hold", one.name())));
         }
@@ -147,6 +149,6 @@ impl SiteOperation for ListHolds {
             holds.sort();
             Ok(holds)
         };
-        context.running.services.threads.run_command(read).await?
+        context.running.services.threads.run(Whose::Node, IoClass::Command, read).await?
     }
 }

@@ -18,6 +18,7 @@ use super::namespaces::elsewhere;
 use super::query::mailbox_matches;
 use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
+use crate::volume::io_pool::{IoClass, Whose};
 
 pub fn parse_name(text: &str) -> Result<MailboxName, AdminError> {
     MailboxName::new(text).map_err(|error| AdminError::usage(format!("{text}: {error}")))
@@ -517,8 +518,12 @@ impl AccountOperation for GetMailboxPath {
 
         let account = one.account;
         let name = self.name.clone();
-        let found =
-            context.running.services.threads.run_command(move || account.directory_of(&name)).await??;
+        let found = context
+            .running
+            .services
+            .threads
+            .run(Whose::Node, IoClass::Command, move || account.directory_of(&name))
+            .await??;
 
         let what = "only a Maildir has a directory for each mailbox";
         let path = found.ok_or_else(|| AdminError::new(ErrorKind::Data, what))?;

@@ -19,6 +19,7 @@ use super::search::{CHANGE_BATCH, search_account};
 use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 #[derive(Serialize)]
 pub struct ExpungeMessages {
@@ -229,7 +230,7 @@ async fn decode(context: &AdminContext, input: Arc<Spooled>) -> Result<Arc<Spool
         }
         services.spool.begin().finish_with(&message).map(Arc::new).map_err(unreadable)
     };
-    context.running.services.threads.run_command(decode).await?
+    context.running.services.threads.run(Whose::Node, IoClass::Command, decode).await?
 }
 
 fn oversized(kind: ErrorKind, limit: u64) -> AdminError {
@@ -265,7 +266,7 @@ pub async fn receive(
             .running
             .services
             .threads
-            .run_command(move || -> Result<Incoming, AdminError> {
+            .run(Whose::Node, IoClass::Command, move || -> Result<Incoming, AdminError> {
                 incoming.write(&octets).map_err(spool_failed)?;
                 Ok(incoming)
             })
@@ -275,7 +276,12 @@ pub async fn receive(
     if incoming.size() == 0 {
         return Err(AdminError::new(ErrorKind::Data, "there is no message on standard input"));
     }
-    context.running.services.threads.run_command(move || incoming.finish().map_err(spool_failed)).await?
+    context
+        .running
+        .services
+        .threads
+        .run(Whose::Node, IoClass::Command, move || incoming.finish().map_err(spool_failed))
+        .await?
 }
 
 fn spool_failed(error: nfs_compat::Error) -> AdminError {

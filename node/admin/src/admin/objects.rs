@@ -10,6 +10,7 @@ use serde::Serialize;
 use store::format::dbox::is_deleted_object;
 
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
+use crate::volume::io_pool::{IoClass, Whose};
 
 #[derive(Serialize)]
 pub struct ClaimObjects;
@@ -31,7 +32,11 @@ impl SiteOperation for ClaimObjects {
         let site = site.ok_or_else(|| AdminError::new(ErrorKind::Config, "mail.objects.url is not set"))?;
 
         let taken = Arc::clone(site);
-        services.threads.run_command(move || taken.take_claim()).await?.map_err(AdminError::try_again)?;
+        services
+            .threads
+            .run(Whose::Node, IoClass::Command, move || taken.take_claim())
+            .await?
+            .map_err(AdminError::try_again)?;
         tracing::info!(target: AUDIT, "the claim to the site's objects was taken");
 
         services.refresh_catalog().await.map_err(AdminError::try_again)?;
@@ -46,7 +51,11 @@ impl SiteOperation for ClaimObjects {
                 names.retain(|name| is_deleted_object(name, generation));
                 bucket.delete(&names).map(|()| names.len() as u64)
             };
-            removed += services.threads.run_command(remove).await?.map_err(AdminError::try_again)?;
+            removed += services
+                .threads
+                .run(Whose::Node, IoClass::Command, remove)
+                .await?
+                .map_err(AdminError::try_again)?;
             context.progress(done, deleted.len() as u64, "accounts", "objects claim").await?;
         }
         Ok(ObjectsClaimed { removed })

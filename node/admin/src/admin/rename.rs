@@ -17,6 +17,7 @@ use crate::accounts::homes::directory::REFRESH;
 use crate::accounts::homes::relocation::is_vacant;
 use crate::services::{RENAMED, Services};
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct RenameAccount {
@@ -110,9 +111,10 @@ impl Rename<'_> {
         let home = services.homes.home(self.old).map_err(AdminError::try_again)?;
         let fs = services.fs_of(self.old);
         let is_taken = !services.directory.in_home(&home).is_empty();
-        let has_files = !services.threads.run_command(move || is_vacant(&*fs, &home)).await??
-            || services.has_account(self.old).await.map_err(AdminError::try_again)?
-                && !self.entry().record.exists();
+        let has_files =
+            !services.threads.run(Whose::Node, IoClass::Command, move || is_vacant(&*fs, &home)).await??
+                || services.has_account(self.old).await.map_err(AdminError::try_again)?
+                    && !self.entry().record.exists();
         if !is_taken && has_files {
             services.open_replica(self.old).await.map_err(AdminError::try_again)?;
         }
@@ -243,7 +245,7 @@ impl Rename<'_> {
             (has_account(into) && !(is_default && has_account(from)))
                 || directory.fs_in(into).and_then(|fs| is_vacant(&*fs, into)).unwrap_or(false)
         };
-        if services.threads.run_command(is_free).await? {
+        if services.threads.run(Whose::Node, IoClass::Command, is_free).await? {
             return Ok(());
         }
 

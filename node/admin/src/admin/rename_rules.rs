@@ -13,6 +13,7 @@ use config::{Config, ReplicationUsers, Retention, ScriptSource, UserPath};
 use model::user_pattern::{self, AccountNames};
 
 use super::{AdminContext, AdminError, ErrorKind};
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Fails if the account would lose a guarantee, and warns of all else that its new name changes.
 pub(super) async fn check(
@@ -51,7 +52,9 @@ pub(super) async fn check(
             });
             paths
         };
-        for PathByName { key, old, new } in services.threads.run_command(left_behind).await? {
+        for PathByName { key, old, new } in
+            services.threads.run(Whose::Node, IoClass::Command, left_behind).await?
+        {
             warnings.push(format!(
                 "{key} is {} for {from}; provide {} for {to}",
                 old.display(),

@@ -15,6 +15,7 @@ use super::query::ParsedQuery;
 use super::users::OpenAccount;
 use super::{AdminContext, AdminError, ErrorKind};
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Messages per search call.
 const BATCH: usize = 100;
@@ -134,7 +135,10 @@ pub async fn search_in(
     let searched = one.clone();
     let reader = one.reader()?;
     let typed = typed.clone();
-    one.services.threads.run_command(move || search(&searched, &mailboxes, &reader, &typed)).await?
+    one.services
+        .threads
+        .run(Whose::Node, IoClass::Command, move || search(&searched, &mailboxes, &reader, &typed))
+        .await?
 }
 
 /// Like [`search_in`], but also returns the missing and damaged messages whose content would have decided.
@@ -166,7 +170,7 @@ pub async fn search_or_damaged(
         }
         Ok(all)
     };
-    one.services.threads.run_command(add_damaged).await?
+    one.services.threads.run(Whose::Node, IoClass::Command, add_damaged).await?
 }
 
 fn is_intact(reader: &Reader, view: &MailboxView, message: &MessageView) -> Result<bool, account::ReadError> {

@@ -12,6 +12,7 @@ use super::routing::NodeReply;
 use super::users::TargetUser;
 use super::{AccountOperation, AdminContext, AdminError, SiteOperation};
 use crate::context::NodeContext;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Each node's share is its list of [`SiteStatus`].
 #[derive(Default, Serialize)]
@@ -180,7 +181,11 @@ impl RoleChange {
 
         let serves = role == NewRole::Serving;
         if !self.dry_run {
-            let done = running.services.threads.run_command(move || standby.promote(serves)).await?;
+            let done = running
+                .services
+                .threads
+                .run(Whose::Node, IoClass::Command, move || standby.promote(serves))
+                .await?;
             done.map_err(AdminError::try_again)?;
 
             for NodeReply { node, result } in context.ask_other_nodes::<IgnoredAny>(operation).await {
@@ -238,8 +243,13 @@ impl PauseState {
         let replicator = Arc::clone(&context.running.replicator);
         let site = self.site.clone();
         let pause = move || replicator.pause(&site, self.paused);
-        let is_known =
-            context.running.services.threads.run_command(pause).await?.map_err(AdminError::try_again)?;
+        let is_known = context
+            .running
+            .services
+            .threads
+            .run(Whose::Node, IoClass::Command, pause)
+            .await?
+            .map_err(AdminError::try_again)?;
         if !is_known {
             return Err(AdminError::usage(format!(
                 "there is no site {} among [[replication.site]] and the sites that have joined",

@@ -31,6 +31,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::removal::aside::Remains;
 use crate::accounts::removal::kept_account::DeletedAccount;
 use crate::accounts::removal::{DeletionOrder, DeletionScope};
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// The bodies of one commit. Their files are open meanwhile.
 const BATCH_MESSAGES: usize = 64;
@@ -95,8 +96,10 @@ impl AccountOperation for UndeleteAccount {
 
         let directory = Arc::clone(&services.directory);
         let registry = Arc::clone(&services.registry);
-        if let Err(error) =
-            services.threads.run_command(move || remains.destroy(&directory, registry.storage())).await?
+        if let Err(error) = services
+            .threads
+            .run(Whose::Node, IoClass::Command, move || remains.destroy(&directory, registry.storage()))
+            .await?
         {
             tracing::warn!(user = name, %error, "cannot remove the former files of an undeleted account; they will expire");
         }
@@ -125,7 +128,10 @@ impl Undelete<'_> {
         let services = &self.context.running.services;
         let directory = Arc::clone(&services.directory);
         let record = directory.catalog.read().entry(&self.user.account).record;
-        let kept = services.threads.run_command(move || directory.kept_accounts(&record)).await??;
+        let kept = services
+            .threads
+            .run(Whose::Node, IoClass::Command, move || directory.kept_accounts(&record))
+            .await??;
         let last = kept.into_iter().find_map(|remains| Some((remains.account?.generation, remains)));
 
         last.ok_or_else(|| {
@@ -147,8 +153,13 @@ impl Undelete<'_> {
     ) -> Result<Arc<DeletedAccount>, AdminError> {
         let reading = Arc::clone(account);
         let kept = remains.clone();
-        let read =
-            self.context.running.services.threads.run_command(move || reading.read_deleted(&kept)).await?;
+        let read = self
+            .context
+            .running
+            .services
+            .threads
+            .run(Whose::Node, IoClass::Command, move || reading.read_deleted(&kept))
+            .await?;
 
         let why = match read {
             Ok(Some(deleted)) => return Ok(Arc::new(deleted)),
@@ -222,7 +233,7 @@ impl Undelete<'_> {
         let account = self.unopened().await?;
         let directory = Arc::clone(&services.directory);
         let key = account.key.clone();
-        let record = services.threads.run_to_completion(move || {
+        let record = services.threads.run(Whose::Node, IoClass::MustFinish, move || {
             let mut entry = directory.catalog.read().entry(&key);
             if entry.record.exists() {
                 return Err(AccountError::Busy);
@@ -271,8 +282,10 @@ impl Undelete<'_> {
             let entries: Vec<EntryId> = batch.iter().map(|(_, entry)| *entry).collect();
             let source = Arc::clone(deleted);
             let spool = Arc::clone(&services.spool);
-            let bodies =
-                services.threads.run_command(move || spool_bodies(&source, &spool, &entries)).await??;
+            let bodies = services
+                .threads
+                .run(Whose::Node, IoClass::Command, move || spool_bodies(&source, &spool, &entries))
+                .await??;
 
             unreadable += (batch.len() - bodies.len()) as u64;
             account.request(Reinstate::Bodies(bodies).into()).await?;

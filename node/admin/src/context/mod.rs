@@ -28,6 +28,7 @@ use crate::roster::{Roster, RosterRefusal};
 use crate::services::Services;
 use crate::settings::running::RunningSettings;
 use crate::telemetry::metrics::Metrics;
+use crate::volume::io_pool::{IoClass, Whose};
 use crate::volume::monitor::VolumeMonitor;
 use report::Monitoring;
 
@@ -60,7 +61,7 @@ pub struct NodeContext {
 impl NodeContext {
     pub async fn refresh_roster(&self) -> Result<(), RosterRefusal> {
         let roster = Arc::clone(&self.roster);
-        let refreshed = self.services.threads.run_for_site(move || roster.refresh()).await;
+        let refreshed = self.services.threads.run(Whose::Node, IoClass::Site, move || roster.refresh()).await;
         let refreshed = refreshed.map_err(|why| RosterRefusal::Unavailable(why.to_string()))?;
         refreshed.map_err(|error| RosterRefusal::Unavailable(format!("{error:#}")))
     }
@@ -71,7 +72,8 @@ impl NodeContext {
         edit: impl Fn(&mut Roster) -> Result<T, RosterRefusal> + Send + 'static,
     ) -> Result<T, RosterRefusal> {
         let roster = Arc::clone(&self.roster);
-        let changed = self.services.threads.run_for_site(move || roster.change(edit)).await;
+        let changed =
+            self.services.threads.run(Whose::Node, IoClass::Site, move || roster.change(edit)).await;
         changed.map_err(|why| RosterRefusal::Unavailable(why.to_string()))?
     }
 }

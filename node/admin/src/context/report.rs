@@ -24,6 +24,7 @@ use crate::frontend::tls::Resolver;
 use crate::sandbox::Confinement;
 use crate::telemetry::metrics::ByResult;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 pub const SAMPLE_S: u64 = 5;
 pub const SAMPLES: usize = 120;
@@ -270,7 +271,7 @@ impl NodeContext {
 
         let fs = Arc::clone(&self.fs);
         let holds = store::paths::holds(&self.config.mail.root);
-        let unheld = self.services.threads.run_for_site(move || {
+        let unheld = self.services.threads.run(Whose::Node, IoClass::Site, move || {
             kept.retain(|entry| !fs.exists(&holds.join(entry.record.id().to_string())).unwrap_or(false));
             kept
         });

@@ -11,6 +11,7 @@ use store::spool::{Spool, Spooled};
 
 use super::evaluate::read;
 use super::{DeliveryContext, Filter};
+use crate::volume::io_pool::{IoClass, Whose};
 
 const CHUNK_BYTES: usize = 128 << 10;
 
@@ -50,7 +51,11 @@ impl Filter {
         let spool = Arc::clone(&self.spool);
         let received = Arc::clone(received);
         let new = Arc::clone(header);
-        let made = match self.threads.run(move || write(&spool, &received, &new)).await {
+        let made = match self
+            .threads
+            .run(Whose::Node, IoClass::Session, move || write(&spool, &received, &new))
+            .await
+        {
             Ok(Ok(made)) => Arc::new(made),
             Ok(Err(error)) if error.is_full() => return Err(Refused::NoSpace(error.to_string())),
             Ok(Err(error)) => return Err(Refused::NotStored(error.to_string())),
@@ -72,7 +77,7 @@ impl Filter {
         let Some(header) = header else { return Ok(Arc::clone(received)) };
         let message = Arc::clone(received);
         let size = usize::try_from(received.prefix_size).unwrap_or(usize::MAX);
-        let prefix = self.threads.run(move || message.read(0, size)).await;
+        let prefix = self.threads.run(Whose::Node, IoClass::Session, move || message.read(0, size)).await;
         let prefix = prefix.map_err(|why| Refused::Unavailable(why.to_string()))?;
         let prefix = prefix.map_err(|error| Refused::NotStored(error.to_string()))?;
         self.with_header(arrival, received, Some(&without_prefix(header, &prefix))).await

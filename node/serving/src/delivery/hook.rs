@@ -41,7 +41,7 @@ impl Filter {
         };
 
         let body = Arc::clone(&message.body);
-        let headers = self.on_volume(move || Ok(header_table(&evaluate::read(&body, false)?))).await?;
+        let headers = self.read_or_defer(move || Ok(header_table(&evaluate::read(&body, false)?))).await?;
         let argument = json!({
             "user": account.user, "mailbox": append.mailbox.as_str(), "size": message.body.wire_size,
             "sender": envelope.map(|envelope| &envelope.sender),

@@ -22,7 +22,7 @@ use super::evaluate::{ScriptStep, metadata};
 use super::run_scripts::unavailable;
 use super::{DeliveryContext, DeliveryError, DeliveryReport, Filter};
 use crate::accounts::Account;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::IoClass;
 
 /// The metadata entry in which a user names a script.
 const SCRIPT_ENTRY: &str = "/shared/imapsieve/script";
@@ -252,11 +252,11 @@ impl Filter {
     ) -> Result<Spooled, Refused> {
         let reader = account.reader().ok_or(Refused::NotOwner)?;
         let mailbox = view.id;
-        let opened = account.run_io(IoKind::Read, move || reader.open(mailbox, &message)).await;
+        let opened = account.run_io(IoClass::Session, move || reader.open(mailbox, &message)).await;
         let mut body = opened.map_err(unavailable)?.map_err(unavailable)?;
 
         let mut incoming = self.spool.begin();
-        self.on_volume(move || {
+        self.read_or_defer(move || {
             loop {
                 let octets = body.read_wire(incoming.size(), CHUNK_BYTES)?;
                 if octets.is_empty() {

@@ -13,6 +13,7 @@ use super::evaluate::{ScriptStep, SieveEvaluation, SieveInput};
 use super::{DeliveryContext, Filter};
 use crate::accounts::Account;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 pub fn options(config: &config::Config) -> Result<RunOptions> {
     let source = |key: &str, ScoreHeader { header, kind, max, texts }: &ScoreHeader| {
@@ -42,7 +43,6 @@ pub fn options(config: &config::Config) -> Result<RunOptions> {
 pub(super) fn unavailable(why: impl std::fmt::Display) -> Refused {
     Refused::Unavailable(why.to_string())
 }
-use crate::volume::io_pool::IoKind;
 
 impl Filter {
     /// Expands paths and reads dictionaries. Fails while a dictionary is down, so that no mail bypasses its rules.
@@ -113,7 +113,7 @@ impl Filter {
         let evaluation = loop {
             let mut evaluation;
             let evaluate = move || input.evaluate().map(|evaluation| (evaluation, input));
-            let evaluated = arrival.account.run_io(IoKind::Read, evaluate).await;
+            let evaluated = arrival.account.run_io(IoClass::Session, evaluate).await;
             (evaluation, input) = evaluated.map_err(unavailable)?.map_err(unavailable)?;
             let Some(call) = evaluation.pending.take() else { break evaluation };
             let output = self.run_program(arrival, &input, &call).await?;
@@ -179,7 +179,7 @@ impl Filter {
     }
 
     pub(super) async fn read_whole(&self, body: Arc<Spooled>) -> Result<Vec<u8>, Refused> {
-        self.on_volume(move || {
+        self.read_or_defer(move || {
             Ok(wire::convert(&body.read(0, usize::try_from(body.size).unwrap_or(usize::MAX))?))
         })
         .await
@@ -188,7 +188,7 @@ impl Filter {
     /// The result keeps the identity of the received message, so that a retry by the MTA is recognized.
     async fn spool_filtered(&self, received: Arc<Spooled>, octets: Vec<u8>) -> Result<Spooled, Refused> {
         let mut incoming = self.spool.begin();
-        self.on_volume(move || {
+        self.read_or_defer(move || {
             incoming.write(&octets)?;
             let mut message = incoming.complete()?;
             message.received = received.received;
@@ -200,11 +200,11 @@ impl Filter {
         .await
     }
 
-    pub(super) async fn on_volume<T: Send + 'static>(
+    pub(super) async fn read_or_defer<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
     ) -> Result<T, Refused> {
-        self.threads.run(work).await.map_err(unavailable)?.map_err(unavailable)
+        self.threads.run(Whose::Node, IoClass::Session, work).await.map_err(unavailable)?.map_err(unavailable)
     }
 }
 

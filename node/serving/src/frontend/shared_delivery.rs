@@ -17,6 +17,7 @@ use super::shared_call::{CallStatus, SharedCall};
 use crate::delivery::OtherAccounts;
 use crate::services::Services;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Bytes to read and send at a time.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -85,7 +86,8 @@ impl Services {
         let mut offset = 0;
         while offset < message.body.size {
             let body = Arc::clone(&message.body);
-            let read = self.threads.run(move || body.read(offset, CHUNK_BYTES)).await;
+            let read =
+                self.threads.run(Whose::Node, IoClass::Session, move || body.read(offset, CHUNK_BYTES)).await;
             let octets = read.map_err(unavailable)?.map_err(unavailable)?;
 
             offset += octets.len() as u64;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use store::spool::Spooled;
 
-use crate::volume::io_pool::IoPool;
+use crate::volume::io_pool::{IoClass, IoPool, Whose};
 
 /// Why the next chunk of an outgoing message cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ impl<'a> Outgoing<'a> {
         let message = Arc::clone(body);
         let offset = *at;
         let read = move || message.read(offset, CHUNK_BYTES);
-        let piece = self.threads.run(read).await?;
+        let piece = self.threads.run(Whose::Node, IoClass::Session, read).await?;
         let piece = piece?;
 
         *at += piece.len() as u64;

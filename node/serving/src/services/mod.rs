@@ -24,7 +24,7 @@ use model::user::account_id;
 use replication::standby::Standby;
 use rpc::relay::RelayOpen;
 use store::spool::{Incoming, Spool};
-use store::volume_io::{IoClass, NotRun, VolumeIo};
+use store::volume_io::{NotRun, VolumeIo};
 use thread_safe::ThreadSafe;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
@@ -42,7 +42,7 @@ use crate::cluster::sessions::SessionTable;
 use crate::delivery::Filter;
 use crate::integrations::dicts::{Dicts, QueuedDict};
 use crate::telemetry::metrics::Metrics;
-use crate::volume::io_pool::IoPool;
+use crate::volume::io_pool::{IoClass, IoPool, Whose};
 
 /// Handles shared by all sessions.
 #[derive(ThreadSafe)]
@@ -178,7 +178,7 @@ impl Services {
             // A name can be too long for a path.
             has_mbox || directory.sort_files(&*fs, &roots, id).is_ok_and(|files| !files.free.is_empty())
         };
-        Ok(self.threads.run_command(has_files).await?)
+        Ok(self.threads.run(Whose::Node, IoClass::Command, has_files).await?)
     }
 
     fn open_registered<'a>(
@@ -349,10 +349,6 @@ impl VolumeIo for Services {
     }
 
     async fn submit(&self, class: IoClass, job: Box<dyn FnOnce() + Send>) -> Result<(), NotRun> {
-        match class {
-            IoClass::Command => self.threads.run_command(job).await,
-            IoClass::Background => self.threads.run_background(job).await,
-            IoClass::Replication => self.threads.run_for_site(job).await,
-        }
+        self.threads.run(Whose::Node, class, job).await
     }
 }

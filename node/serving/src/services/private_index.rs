@@ -15,6 +15,7 @@ use nfs_compat::Fs;
 
 use super::Services;
 use crate::accounts::Account;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Where Dovecot kept the flags.
 pub struct PrivateIndexes {
@@ -71,7 +72,11 @@ impl Services {
         let fs = self.fs_of(&record);
         let reader = guest.to_owned();
         let site = self.registry.site();
-        for change in self.threads.run(move || read_changes(&*fs, &root, &snapshot, &reader, site)).await?? {
+        for change in self
+            .threads
+            .run(Whose::Node, IoClass::Session, move || read_changes(&*fs, &root, &snapshot, &reader, site))
+            .await??
+        {
             account.change(Change::PrivateSeen { reader: guest.to_owned(), change }).await?;
         }
         Ok(())

@@ -19,6 +19,7 @@ use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Number of files processed between progress updates.
 const FILES_AT_A_TIME: u32 = 16;
@@ -106,10 +107,13 @@ async fn move_direction(
     let site = config.cluster.site.clone();
     let volume = alternative.clone();
     let recognise = move || recognise_volume(&*fs, &root, &volume, &site);
-    services.threads.run_command(recognise).await?.map_err(failed)?;
+    services.threads.run(Whose::Node, IoClass::Command, recognise).await?.map_err(failed)?;
 
     let account = context.open(record).await?.account;
-    let home = services.threads.run_command(move || account.alternative_home(&alternative)).await?;
+    let home = services
+        .threads
+        .run(Whose::Node, IoClass::Command, move || account.alternative_home(&alternative))
+        .await?;
     let home = home.map_err(|error| {
         let kind = if matches!(error, AccountError::Home(_)) { ErrorKind::Usage } else { ErrorKind::Disk };
         AdminError::new(kind, error.to_string())
@@ -133,14 +137,22 @@ async fn move_files(
     let snapshot = one.snapshot()?;
     let reader = one.reader()?;
     let plan = move || altmove::plan(&snapshot, &reader, &direction, Now { unix_us: time::unix_us() });
-    let Some(mut moving) = threads.run_command(plan).await?.map_err(failed)? else { return Ok(None) };
+    let Some(mut moving) = threads.run(Whose::Node, IoClass::Command, plan).await?.map_err(failed)? else {
+        return Ok(None);
+    };
 
     let account = Arc::clone(&one.account);
-    threads.run_command(move || account.claim_alternatives()).await?.map_err(failed)?;
+    threads
+        .run(Whose::Node, IoClass::Command, move || account.claim_alternatives())
+        .await?
+        .map_err(failed)?;
 
     let total = moving.remaining();
     while moving.remaining() > 0 {
-        moving = threads.run_background(move || move_batch(moving)).await?.map_err(failed)?;
+        moving = threads
+            .run(Whose::Node, IoClass::Background, move || move_batch(moving))
+            .await?
+            .map_err(failed)?;
         if !many {
             context.progress(total - moving.remaining(), total, "files", "altmove").await?;
         }

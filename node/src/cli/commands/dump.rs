@@ -14,6 +14,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{MergedOutput, OutputShape, for_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Print a whole account as JSON: mailboxes, messages, flags and the SHA-256 of each body
 #[derive(Debug, Args)]
@@ -60,5 +61,11 @@ async fn dump_account(context: &Context, record: &UserRecord) -> Result<String, 
     let format = UidlFormat::read(&context.running.config.quirks.pop3_uidl_format);
 
     let task = move || serde_json::to_string_pretty(&dump(&snapshot, &reader, &guids, &format));
-    context.running.services.threads.run_command(task).await?.map_err(AdminError::internal)
+    context
+        .running
+        .services
+        .threads
+        .run(Whose::Node, IoClass::Command, task)
+        .await?
+        .map_err(AdminError::internal)
 }

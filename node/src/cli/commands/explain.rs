@@ -16,6 +16,7 @@ use crate::cli::output::Context;
 use crate::cli::target::CommandTarget;
 use crate::context::NodeContext;
 use crate::time::format;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Show an account's owner, epoch, witness, takeovers and files, or explain why a message is or is not
 /// visible
@@ -59,7 +60,8 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, A
 
     let fs = running.services.fs_of(&record);
     let home = directory.clone();
-    let files = running.services.threads.run_command(move || files(&*fs, &home)).await??;
+    let files =
+        running.services.threads.run(Whose::Node, IoClass::Command, move || files(&*fs, &home)).await??;
 
     let mut text = format!(
         "user {user}\naccount {id}\nbucket {}\nowner {} (node {} of site {})\nepoch {}\nsession {}\nwitness {}\n\

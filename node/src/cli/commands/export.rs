@@ -24,6 +24,7 @@ use crate::cli::exit::Exit;
 use crate::cli::output::{BlockingOutput, Context};
 use crate::cli::paths::absolute_argument;
 use crate::time::{self, format::rfc3339};
+use crate::volume::io_pool::{IoClass, Whose};
 
 const COPY_BYTES: usize = 1 << 20;
 /// How long `--retained` waits for changes that a peer site has.
@@ -79,7 +80,7 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Ad
         .running
         .services
         .threads
-        .run_command(move || export(&*fs, &to, &reader, &found, &out))
+        .run(Whose::Node, IoClass::Command, move || export(&*fs, &to, &reader, &found, &out))
         .await??;
 
     let dir = args.to.display().to_string();

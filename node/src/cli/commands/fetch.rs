@@ -23,6 +23,7 @@ use crate::cli::per_user::{MergedOutput, OutputShape, for_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Print fields of messages
 #[derive(Debug, Args)]
@@ -83,7 +84,7 @@ pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, Adm
             let mailboxes =
                 if args.expunged { expunged(context, &one).await? } else { current_mailboxes(&one)? };
             let task = move || fetch(&one, &mailboxes, &typed, &printer);
-            context.running.services.threads.run_command(task).await?
+            context.running.services.threads.run(Whose::Node, IoClass::Command, task).await?
         }
         .boxed()
     };

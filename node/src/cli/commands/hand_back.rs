@@ -30,6 +30,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{SelectedUser, SelectedUsers, UserPosition, UserSelector, resolve_users};
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// An export is made again if mail has arrived meanwhile, from another program or site.
 const ATTEMPTS: usize = 3;
@@ -102,7 +103,13 @@ pub(super) async fn on_files<T: Send + 'static>(
     work: impl FnOnce(&Account) -> Result<T, AccountError> + Send + 'static,
 ) -> Result<T, AdminError> {
     let account = Arc::clone(account);
-    context.running.services.threads.run_command(move || work(&account)).await?.map_err(failure)
+    context
+        .running
+        .services
+        .threads
+        .run(Whose::Node, IoClass::Command, move || work(&account))
+        .await?
+        .map_err(failure)
 }
 
 pub(super) fn failure(error: AccountError) -> AdminError {
@@ -209,7 +216,12 @@ async fn try_hand_back(
 
     let exported = export(context, record, &account, &staging, args).await;
     let Ok(Some((snapshot, written))) = exported else {
-        context.running.services.threads.run_command(move || staging.discard(&*account.fs)).await?;
+        context
+            .running
+            .services
+            .threads
+            .run(Whose::Node, IoClass::Command, move || staging.discard(&*account.fs))
+            .await?;
         return exported.map(|_| None);
     };
 
@@ -286,7 +298,13 @@ async fn refuse_left_out(
 ) -> Result<(), AdminError> {
     let verifier = account.verify().await.map_err(failure)?;
     let shown = account.ensure_open().await.map_err(failure)?;
-    for problem in context.running.services.threads.run_command(move || verifier.left_out(&shown)).await? {
+    for problem in context
+        .running
+        .services
+        .threads
+        .run(Whose::Node, IoClass::Command, move || verifier.left_out(&shown))
+        .await?
+    {
         if let Problem::LeftOut { file, why } = problem
             && !staging.leaves(file.as_ref())
         {

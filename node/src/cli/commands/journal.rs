@@ -16,6 +16,7 @@ use crate::cli::op_format;
 use crate::cli::output::{BlockingOutput, Context};
 use crate::cli::target::CommandTarget;
 use crate::time::format;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Lines buffered per write.
 const LINES_PER_WRITE: usize = 200;
@@ -86,7 +87,11 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Adm
     let account = account_id(&record.account);
     let out = context.blocking();
     let json = context.json;
-    running.services.threads.run_command(move || print(&*fs, home, account, from, &out, json)).await?
+    running
+        .services
+        .threads
+        .run(Whose::Node, IoClass::Command, move || print(&*fs, home, account, from, &out, json))
+        .await?
 }
 
 fn print(

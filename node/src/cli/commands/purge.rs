@@ -13,6 +13,7 @@ use crate::cli::per_user::run_for_each;
 use crate::cli::select_users::{SelectedUser, UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
 use crate::time::trusted;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Reclaim the space of expunged messages
 ///
@@ -48,7 +49,12 @@ pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Adm
     if args.trust_clock && !chosen.users.iter().all(is_remote) {
         let fs = Arc::clone(&context.running.fs);
         let state_dir = context.running.config.node.state_dir.clone();
-        context.running.services.threads.run_command(move || trusted::confirm(&*fs, &state_dir)).await?;
+        context
+            .running
+            .services
+            .threads
+            .run(Whose::Node, IoClass::Command, move || trusted::confirm(&*fs, &state_dir))
+            .await?;
     }
 
     run_for_each(context, chosen, &PurgeAccount, text).await

@@ -31,6 +31,7 @@ use crate::cli::select_users::{UserPosition, UserSelector};
 use crate::cli::target::CommandTarget;
 use crate::server::options::storage::name_escape;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Maximum number of missing messages listed in the error text.
 const LISTED_MAX: usize = 50;
@@ -244,7 +245,7 @@ pub(super) async fn export(
             AdminError::new(failure.kind, message)
         })
     };
-    let written = services.threads.run_command(release).await??;
+    let written = services.threads.run(Whose::Node, IoClass::Command, release).await??;
     Ok((snapshot, written))
 }
 
@@ -302,7 +303,7 @@ pub(crate) async fn legacy_guids(context: &Context, record: &UserRecord) -> Resu
     let services = &context.running.services;
     let fs = services.fs_of(record);
     let home = services.homes.home(record).map_err(|error| AdminError::usage(error.to_string()))?;
-    let guids = services.threads.run_command(move || Guids::read(&*fs, &home)).await?;
+    let guids = services.threads.run(Whose::Node, IoClass::Command, move || Guids::read(&*fs, &home)).await?;
     guids.map_err(|error| AdminError::new(ErrorKind::Disk, error.to_string()))
 }
 

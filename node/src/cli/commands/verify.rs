@@ -27,6 +27,7 @@ use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
 use crate::services::lifecycle::missing_home::IfOutage;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// How long a repair waits for the next message body from a peer site.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -99,7 +100,7 @@ async fn read_state(context: &Context, home: &Path, note: VerifyStateFile) -> Re
             text => text,
         }
     };
-    let read = context.running.services.threads.run_command(read).await?;
+    let read = context.running.services.threads.run(Whose::Node, IoClass::Command, read).await?;
     read.map_err(AdminError::try_again)
 }
 
@@ -120,7 +121,7 @@ async fn write_state(
         publish(&*fs, directory, &file.file_name().unwrap_or_default().to_string_lossy(), text.as_bytes())
     };
 
-    if let Err(error) = context.running.services.threads.run_command(write).await? {
+    if let Err(error) = context.running.services.threads.run(Whose::Node, IoClass::Command, write).await? {
         // Not fatal: the next run reads the account again.
         tracing::debug!(%error, "cannot update the verification state file");
     }
@@ -205,7 +206,7 @@ async fn scan(
             (check, more)
         };
         let more;
-        (check, more) = context.running.services.threads.run_background(read).await?;
+        (check, more) = context.running.services.threads.run(Whose::Node, IoClass::Background, read).await?;
 
         if more && time::now() >= noted + SAVE_INTERVAL {
             noted = time::now();
@@ -225,7 +226,12 @@ async fn scan(
     }
 
     let shown = one.account.snapshot().ok_or_else(|| AdminError::try_again("the account was closed"))?;
-    Ok(context.running.services.threads.run_command(move || check.finish(&shown)).await?)
+    Ok(context
+        .running
+        .services
+        .threads
+        .run(Whose::Node, IoClass::Command, move || check.finish(&shown))
+        .await?)
 }
 
 /// Requests damaged or missing bodies from peer sites, and waits as long as they keep arriving.

@@ -24,6 +24,7 @@ use crate::settings::difference::{self, Change};
 use crate::settings::history::{History, Revision};
 use crate::settings::{SiteSettings, scripts, secrets};
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// A check reads all passwd-files.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,7 +45,8 @@ async fn with_history<T: Send + 'static>(
              listen.peer and cluster.tls.ca_key, as for `roost invite`",
         )
     })?;
-    let done = context.running.services.threads.run_for_site(move || work(&history)).await?;
+    let done =
+        context.running.services.threads.run(Whose::Node, IoClass::Site, move || work(&history)).await?;
     done.map_err(|error| AdminError::try_again(format!("{error:#}")))
 }
 
@@ -60,7 +62,8 @@ pub(crate) async fn present(context: &AdminContext) -> Result<Revision, AdminErr
     let file = running.settings.file.lock().clone();
     let file =
         file.ok_or_else(|| AdminError::new(ErrorKind::Config, "this node has no configuration file"))?;
-    let (settings, _) = running.services.threads.run_command(move || file.site_part()).await?;
+    let (settings, _) =
+        running.services.threads.run(Whose::Node, IoClass::Command, move || file.site_part()).await?;
     Ok(Revision { version: 0, unix_s: time::unix_s(), node: running.name.clone(), settings })
 }
 
@@ -322,7 +325,7 @@ impl SiteOperation for CheckSettings {
             .running
             .services
             .threads
-            .run_command(move || NodeCheck::of_settings(&node, settings))
+            .run(Whose::Node, IoClass::Command, move || NodeCheck::of_settings(&node, settings))
             .await?)
     }
 }

@@ -19,6 +19,7 @@ use crate::settings::history::{self, History};
 use crate::settings::node_file::NodeFile;
 use crate::settings::running::{RunningSettings, SettingsStatus};
 use crate::settings::taken::{self, TakenSettings};
+use crate::volume::io_pool::{IoClass, Whose};
 
 const REFRESH_EVERY: Duration = Duration::from_secs(2);
 
@@ -87,7 +88,8 @@ pub(crate) async fn run(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>
 /// Applies the newest version, unless the node has it.
 pub(crate) async fn take_newest(node: &Arc<NodeContext>) -> Result<(), AdminError> {
     let running = Arc::clone(node);
-    let taken = node.services.threads.run_for_site(move || take_and_reload(&running)).await?;
+    let taken =
+        node.services.threads.run(Whose::Node, IoClass::Site, move || take_and_reload(&running)).await?;
     taken.map_err(|why| AdminError::new(ErrorKind::Config, why))
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check_settings::NodeCheck;
 use crate::admin::{AdminContext, AdminError, ErrorKind, SiteOperation};
+use crate::volume::io_pool::{IoClass, Whose};
 
 #[derive(Serialize)]
 pub(crate) struct RestartNode {
@@ -34,8 +35,12 @@ impl SiteOperation for RestartNode {
         }
 
         let node = Arc::clone(running);
-        let errors =
-            running.services.threads.run_command(move || NodeCheck::of_next_start(&node)).await?.errors;
+        let errors = running
+            .services
+            .threads
+            .run(Whose::Node, IoClass::Command, move || NodeCheck::of_next_start(&node))
+            .await?
+            .errors;
         if !errors.is_empty() {
             return Err(AdminError::new(
                 ErrorKind::Config,

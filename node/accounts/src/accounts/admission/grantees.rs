@@ -9,6 +9,7 @@ use model::MailboxName;
 use model::rights::{AclSubject, Identifier};
 
 use crate::accounts::Account;
+use crate::volume::io_pool::{IoClass, Whose};
 
 impl Account {
     /// Repeats each grant to an alias for the account's own name, under which rights are checked.
@@ -60,7 +61,7 @@ impl Account {
             Ok(())
         };
 
-        let imported = self.shared.threads.run_for_site(import).await;
+        let imported = self.shared.threads.run(Whose::Node, IoClass::Site, import).await;
         let imported = imported.map_err(|why| Refused::Unavailable(why.to_string()))?;
         imported.map_err(|error| Refused::Unavailable(error.to_string()))
     }

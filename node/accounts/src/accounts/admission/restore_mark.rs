@@ -14,6 +14,7 @@ use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::AccountDirectory;
 use crate::accounts::homes::notes::write_note;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const MARK_BYTES_MAX: u64 = 256;
 const ONLY_COPY: &str = "no peer site has this account";
@@ -129,6 +130,6 @@ impl Account {
     ) -> Result<T, AccountError> {
         let directory = Arc::clone(&self.shared.directory);
         let name = self.mark_key().to_string();
-        Ok(self.shared.threads.run(move || work(&directory, &name)).await??)
+        Ok(self.shared.threads.run(Whose::Node, IoClass::Session, move || work(&directory, &name)).await??)
     }
 }

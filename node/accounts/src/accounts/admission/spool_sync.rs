@@ -10,6 +10,7 @@ use account::Request;
 use futures::future::join_all;
 
 use crate::accounts::Account;
+use crate::volume::io_pool::{IoClass, Whose};
 
 impl Account {
     /// Whether the store links new messages, so that they must be files. True until the format is known.
@@ -28,7 +29,7 @@ impl Account {
         let unstable = append.messages.iter().filter(|message| !message.body.is_durable());
         join_all(unstable.map(|message| {
             let body = Arc::clone(&message.body);
-            self.shared.threads.run(move || body.durable_path().map(drop))
+            self.shared.threads.run(Whose::Node, IoClass::Session, move || body.durable_path().map(drop))
         }))
         .await;
     }

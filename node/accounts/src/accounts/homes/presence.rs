@@ -19,7 +19,7 @@ use store::paths::Home;
 
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::IoClass;
 
 /// Stands for the inode of a journal that has yet to be created.
 const NO_JOURNAL: u64 = 0;
@@ -74,7 +74,7 @@ impl Account {
         let fs = Arc::clone(&self.fs);
         let volume = self.shared.volume;
         let journal = Home::journal_in(self.home());
-        let found = self.run_io(IoKind::Read, move || match volume {
+        let found = self.run_io(IoClass::Session, move || match volume {
             Volume::Private => fs.metadata(&journal),
             Volume::Shared => fs.fresh_dir_metadata(&journal),
         });

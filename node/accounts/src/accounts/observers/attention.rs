@@ -10,7 +10,7 @@ use store::paths::Home;
 
 use crate::accounts::{Account, Registry};
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::IoClass;
 
 /// A failure or a burst of removals is reported for this long.
 const REMEMBER: Duration = Duration::from_secs(900);
@@ -109,7 +109,7 @@ impl Registry {
 
         let look = |account: Arc<Account>| async move {
             let looked_at = Arc::clone(&account);
-            if let Err(why) = account.run_io(IoKind::Read, move || looked_at.look_for_home()).await {
+            if let Err(why) = account.run_io(IoClass::Session, move || looked_at.look_for_home()).await {
                 tracing::debug!(user = account.user, %why, "cannot look for the home");
             }
         };

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 
 use crate::accounts::Account;
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::IoClass;
 
 /// Scanning fewer messages than this costs less than indexing them.
 const BACKLOG_MIN: usize = 32;
@@ -49,7 +49,7 @@ impl TextIndexer {
         };
 
         let _turn = self.turn.lock().await;
-        account.run_io(IoKind::Background, work).await.unwrap_or(Err(IndexError::Interrupted))
+        account.run_io(IoClass::Background, work).await.unwrap_or(Err(IndexError::Interrupted))
     }
 }
 

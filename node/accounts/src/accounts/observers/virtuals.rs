@@ -13,7 +13,7 @@ use model::{MailboxId, MailboxName};
 use crate::accounts::Account;
 use crate::accounts::homes::files::names;
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::IoClass;
 
 /// Opening a virtual mailbox scans all mailboxes for other programs' changes at most this often.
 const RESCAN_US: u64 = 10_000_000;
@@ -95,7 +95,7 @@ impl Account {
             }
             Ok(())
         };
-        self.run_io(IoKind::Read, refresh).await.map_err(|why| Refused::Unavailable(why.to_string()))?
+        self.run_io(IoClass::Session, refresh).await.map_err(|why| Refused::Unavailable(why.to_string()))?
     }
 
     fn refresh_one(&self, mailbox: &VirtualMailbox, drops_unmatched: bool) -> Result<(), Refused> {

@@ -26,7 +26,7 @@ use crate::services::backup::save::{AccountSaver, Coverage, SavedAccount};
 use crate::services::backup::status::BackupStatus;
 use crate::settings::saved::SavedSettings;
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// With more failures, the status has only their summary.
 const FAILED_ACCOUNTS_MAX: usize = 20;
@@ -314,8 +314,10 @@ async fn has_begun_here(context: &AdminContext, entry: &Entry) -> Result<bool, A
     let directory = Arc::clone(&services.directory);
     let home = directory.absolute(&placement.home);
     let load = directory.load_of(entry);
-    let journal =
-        services.threads.run_for(&load, IoKind::Background, move || directory.journal_in(&home)).await?;
+    let journal = services
+        .threads
+        .run(Whose::Account(&load), IoClass::Background, move || directory.journal_in(&home))
+        .await?;
     Ok(journal.map_err(AdminError::try_again)?.is_some())
 }
 

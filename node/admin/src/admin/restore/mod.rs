@@ -31,6 +31,7 @@ use serde::Serialize;
 use super::moment::Moment;
 use super::users::UserLookup;
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
+use crate::volume::io_pool::{IoClass, Whose};
 use at_owner::RestoreAccount;
 use report::{AccountRestored, RestoreReport};
 use selection::{Relation, Selection, Selector};
@@ -110,7 +111,7 @@ impl SiteOperation for Restore {
                 .running
                 .services
                 .threads
-                .run_command(move || replicator.note_complete_restore())
+                .run(Whose::Node, IoClass::Command, move || replicator.note_complete_restore())
                 .await??;
         }
         report.accounts.sort_by(|one, other| one.user.cmp(&other.user));
@@ -195,7 +196,7 @@ impl Restore {
                 directory.queue_restores(&absent)?;
                 directory.commit(plan.records.into_iter().map(Entry::from).collect())
             };
-            services.threads.run_command(commit).await??;
+            services.threads.run(Whose::Node, IoClass::Command, commit).await??;
         }
         Ok(plan.selected)
     }
@@ -258,7 +259,12 @@ async fn check_needs_no_user(context: &AdminContext, entry: &Entry) -> Result<()
 
     let owners = Arc::clone(&services.directory.owners);
     let account = entry.record.id();
-    if services.threads.run_command(move || owners.of_account(account)).await??.is_some() {
+    if services
+        .threads
+        .run(Whose::Node, IoClass::Command, move || owners.of_account(account))
+        .await??
+        .is_some()
+    {
         let why = format!(
             "{} had a uid of its own: create the user and the home first, and then restore",
             entry.user()

@@ -18,7 +18,7 @@ use super::{Backend, BackendFuture, BackendStep, OpenBody, ready};
 use crate::accounts::Account;
 use crate::budgets::shares::{ReadCost, SessionShare};
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::IoClass;
 
 /// The estimated memory for one message's cached fields or sort values.
 const FIELDS_BYTES: u64 = 2 << 10;
@@ -90,7 +90,7 @@ impl Backend {
                 Box::pin(async move {
                     let original = Arc::clone(&query);
                     let narrowed = account
-                        .run_io(IoKind::Search, move || searched.narrow(&view, &query))
+                        .run_io(IoClass::Search, move || searched.narrow(&view, &query))
                         .await
                         .ok()
                         .flatten();
@@ -99,7 +99,7 @@ impl Backend {
             }
             Read::Layout { mailbox, message, parts, span } => Box::pin(async move {
                 let layout = account
-                    .run_io(IoKind::Read, move || {
+                    .run_io(IoClass::Session, move || {
                         reader.decoded_layout(mailbox, &message, &parts, span).map(Arc::new).map_err(failed)
                     })
                     .await;
@@ -108,7 +108,7 @@ impl Backend {
             Read::Describe { mailbox, messages, fields } => Box::pin(async move {
                 let describe =
                     move |now, messages: &[_]| reader.fetch_first_fields(now, mailbox, messages, fields);
-                answer(ReadReply::Described(read_each(&account, IoKind::Read, messages, describe).await))
+                answer(ReadReply::Described(read_each(&account, IoClass::Session, messages, describe).await))
             }),
             Read::Search { mailbox, messages, query } => Box::pin(async move {
                 let searcher = Searcher::default();
@@ -116,7 +116,7 @@ impl Backend {
                 let most = share.map_or(1, |share| share.search_threads());
                 let search =
                     move |now, messages: &[_]| reader.search_within(most, now, mailbox, messages, &query);
-                answer(ReadReply::Found(read_each(&account, IoKind::Search, messages, search).await))
+                answer(ReadReply::Found(read_each(&account, IoClass::Search, messages, search).await))
             }),
             Read::SortValues { mailbox, messages, sort_spec } => Box::pin(async move {
                 if let Some(known) = reader.cached_sort_values(&messages, &sort_spec) {
@@ -126,7 +126,7 @@ impl Backend {
 
                 let values =
                     move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &sort_spec);
-                answer(ReadReply::SortValues(read_each(&account, IoKind::Search, messages, values).await))
+                answer(ReadReply::SortValues(read_each(&account, IoClass::Search, messages, values).await))
             }),
             Read::Sort { values, sort_spec } => Box::pin(async move {
                 // CPU-bound, with no volume I/O.
@@ -135,8 +135,9 @@ impl Backend {
                 answer(ReadReply::Sorted(arranged))
             }),
             Read::Whole { mailbox, messages } => Box::pin(async move {
-                let whole =
-                    account.run_io(IoKind::Read, move || reader.read_concatenated(mailbox, &messages)).await;
+                let whole = account
+                    .run_io(IoClass::Session, move || reader.read_concatenated(mailbox, &messages))
+                    .await;
                 answer(ReadReply::Octets(whole.map(Bytes::from).map_err(not_read)))
             }),
             Read::Octets { mailbox, message, offset, length } => {
@@ -147,9 +148,9 @@ impl Backend {
                 Box::pin(async move {
                     // The client may already have part of this message, so wait for the volume instead of
                     // failing.
-                    let kind = if body.is_some() { IoKind::RestOfResponse } else { IoKind::Read };
+                    let class = if body.is_some() { IoClass::MustFinish } else { IoClass::Session };
                     let octets = move || read_octets(&reader, mailbox, &message, body, offset, length);
-                    let read = account.run_io(kind, octets).await;
+                    let read = account.run_io(class, octets).await;
                     let (octets, body) = read.unwrap_or_else(|why| (Err(not_read(why)), None));
                     (ticket, BackendStep::Octets(octets, body))
                 })
@@ -161,13 +162,13 @@ impl Backend {
 /// Runs `read` on a volume I/O thread. If it cannot run, each message gets the error.
 async fn read_each<T: Clone + Send + 'static>(
     account: &Account,
-    kind: IoKind,
+    class: IoClass,
     messages: Vec<MessageView>,
     read: impl FnOnce(account::Now, &[MessageView]) -> Vec<Result<T, ReadError>> + Send + 'static,
 ) -> Vec<Result<T, ReadFailed>> {
     let count = messages.len();
     let work = move || read(time::wall(), &messages);
-    match account.run_io(kind, work).await {
+    match account.run_io(class, work).await {
         Ok(read) => read.into_iter().map(|read| read.map_err(failed)).collect(),
         Err(why) => vec![Err(not_read(why)); count],
     }

@@ -12,6 +12,7 @@ use store::spool::Spooled;
 
 use super::{Backend, BackendFuture, BackendStep, ready};
 use crate::services::Services;
+use crate::volume::io_pool::{IoClass, Whose};
 
 impl Backend {
     pub(super) async fn submit_spool(
@@ -36,7 +37,7 @@ impl Backend {
         } else if self.services.registry.is_full() {
             Err(SpoolFailed::NoSpace)
         } else {
-            self.services.on_volume(move || incoming.write(&octets).map(|()| incoming)).await
+            self.services.write_spool(move || incoming.write(&octets).map(|()| incoming)).await
         };
         match written {
             Ok(incoming) => {
@@ -77,9 +78,9 @@ impl Backend {
 
         Box::pin(async move {
             // If this is abandoned, the file is removed once the volume responds. It was never in a mailbox.
-            let finished = services.on_volume(finish);
+            let finished = services.write_spool(finish);
             let earlier =
-                earlier.into_iter().map(|body| services.on_volume(move || body.durable_path().map(drop)));
+                earlier.into_iter().map(|body| services.write_spool(move || body.durable_path().map(drop)));
             // Run concurrently, so that the disk can batch the syncs.
             let (finished, earlier) = futures::join!(finished, join_all(earlier));
             let whole = earlier.into_iter().collect::<Result<(), _>>().and(finished);
@@ -89,11 +90,11 @@ impl Backend {
 }
 
 impl Services {
-    pub async fn on_volume<T: Send + 'static>(
+    pub async fn write_spool<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
     ) -> Result<T, SpoolFailed> {
-        match self.threads.run(work).await {
+        match self.threads.run(Whose::Node, IoClass::Session, work).await {
             Ok(done) => done.map_err(|error| self.spool_failed(&error)),
             Err(why) => Err(SpoolFailed::Failed(why.to_string())),
         }

@@ -31,7 +31,7 @@ use crate::frontend::backend::{check_script, send_request};
 use crate::relay::outgoing::Outgoing;
 use crate::relay::{Letter, SendError, Submitter};
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::IoClass;
 
 const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(240);
 /// Messages are read one at a time, so this bounds the memory of most reads.
@@ -181,8 +181,8 @@ impl jmap::Host for OpenAccount {
         };
         let cost = ReadCost { is_search, memory_bytes: volume_bytes.min(READ_MEMORY_MAX), volume_bytes };
 
-        let kind = if is_search { IoKind::Search } else { IoKind::Read };
-        let ran = self.share.run(cost, self.account.run_io(kind, job)).await;
+        let class = if is_search { IoClass::Search } else { IoClass::Session };
+        let ran = self.share.run(cost, self.account.run_io(class, job)).await;
         self.share.release();
         ran.map_err(|why| Refused::Unavailable(why.to_string()))
     }
@@ -191,7 +191,7 @@ impl jmap::Host for OpenAccount {
         let services = &self.service.services;
         let mut incoming = services.spool.begin();
         let spooled =
-            services.on_volume(move || incoming.write(&message).and_then(|()| incoming.complete())).await;
+            services.write_spool(move || incoming.write(&message).and_then(|()| incoming.complete())).await;
         spooled.map(Arc::new).map_err(|failed| match failed {
             SpoolFailed::NoSpace => Refused::NoSpace("the spool is full".to_owned()),
             SpoolFailed::Failed(why) => Refused::NotStored(why),

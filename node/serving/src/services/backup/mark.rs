@@ -24,7 +24,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::witness;
 use crate::services::Services;
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Longer than the tick of a file system's clock.
 const FINE_TICK: Duration = Duration::from_millis(12);
@@ -58,7 +58,10 @@ impl MarkReader {
     pub async fn read(&self, entry: Entry) -> Result<ChangeMark, AccountError> {
         let load = self.services.directory.load_of(&entry);
         let this = self.clone();
-        self.services.threads.run_for(&load, IoKind::Background, move || this.read_blocking(&entry)).await?
+        self.services
+            .threads
+            .run(Whose::Account(&load), IoClass::Background, move || this.read_blocking(&entry))
+            .await?
     }
 
     fn read_blocking(&self, entry: &Entry) -> Result<ChangeMark, AccountError> {

@@ -22,7 +22,8 @@ use store::volume_io::NotRun;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::accounts::error::AccountError;
-use crate::pool::{Pool, Priority};
+use crate::pool::Pool;
+use crate::volume::io_pool::IoClass;
 use status::StatusFile;
 
 const THREADS_MAX: usize = 16;
@@ -63,7 +64,7 @@ impl Backups {
             tree,
             encoding,
             site: config.cluster.site.clone(),
-            threads: Pool::with_priority("backup", THREADS_MAX, Priority::Background)?,
+            threads: Pool::of_class("backup", THREADS_MAX, IoClass::Background)?,
             locks: Mutex::default(),
             running: tokio::sync::Mutex::default(),
             status: Arc::new(StatusFile::new(config)),

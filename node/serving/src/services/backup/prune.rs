@@ -14,6 +14,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::homes::notes::read_note;
 use crate::services::Services;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 impl Services {
     /// This node must own the account's bucket.
@@ -36,7 +37,8 @@ impl Services {
         if let Some(entry) = entry.filter(|entry| entry.applied == account.generation) {
             let fs = Arc::clone(&self.directory.fs);
             let file = self.registry.storage().holds.join(account.id.to_string());
-            let hold = self.threads.run_background(move || read_note(&*fs, &file)).await?;
+            let hold =
+                self.threads.run(Whose::Node, IoClass::Background, move || read_note(&*fs, &file)).await?;
             live.is_held = !hold.map_err(AccountError::from)?.is_empty();
             live.retention = self.retention_of(&entry);
         }

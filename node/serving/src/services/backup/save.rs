@@ -26,7 +26,7 @@ use crate::budgets::load::AccountLoad;
 use crate::cluster::departures::any_account;
 use crate::services::Services;
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::IoClass;
 
 /// A capture can change files itself, which outdates the mark before it. A busy account keeps an outdated one.
 const CAPTURES_MAX: usize = 3;
@@ -147,7 +147,7 @@ impl AccountSaver {
     async fn read_guids(&self, account: &Account) -> Result<Vec<u8>, AccountError> {
         let home = account.home().to_owned();
         let fs = Arc::clone(&account.fs);
-        Ok(account.run_io(IoKind::Background, move || Guids::read_lines(&*fs, &home)).await??)
+        Ok(account.run_io(IoClass::Background, move || Guids::read_lines(&*fs, &home)).await??)
     }
 
     fn entry(&self, account: &Account, generation: Generation) -> Result<Entry, AccountError> {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use store::volume_io::NotRun;
 
 use crate::services::Services;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const FILE: &str = "backup-status";
 const BYTES_MAX: u64 = 1 << 20;
@@ -111,7 +112,7 @@ impl Services {
         change: impl FnOnce(&mut BackupStatus) + Send + 'static,
     ) -> Result<BackupStatus, NotRun> {
         let file = Arc::clone(&self.backups.status);
-        self.threads.run_for_site(move || file.update(change)).await
+        self.threads.run(Whose::Node, IoClass::Site, move || file.update(change)).await
     }
 
     pub async fn note_backup_destination(&self, config: &Config) -> Result<(), NotRun> {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::on_volume;
 use crate::services::Services;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -13,7 +13,8 @@ pub(super) async fn run(services: &Services) {
     let Some(bucket) = &services.registry.storage().bucket else { return std::future::pending().await };
     loop {
         let bucket = Arc::clone(bucket);
-        match on_volume(&services.threads, move || bucket.renew_claim()).await {
+        let renewed = services.threads.run(Whose::Node, IoClass::Site, move || bucket.renew_claim());
+        match async { anyhow::Ok(renewed.await??) }.await {
             Ok(claim) => {
                 if let Some(why) = claim.refusal() {
                     tracing::warn!("{why}");

@@ -15,6 +15,7 @@ use crate::accounts::homes::resolve::KEPT_HOMES;
 use crate::accounts::removal::proof::HomeSource;
 use crate::accounts::removal::{DeletionOrder, RemovalOutcome};
 use crate::services::Services;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const DELETED: &str = "the account was deleted";
 /// How long the next use of a name waits for the deleted account's mail to reach its target.
@@ -90,8 +91,9 @@ impl Services {
             sessions.kick(&account.user, DELETED);
             let closed = Arc::clone(&account);
             let work = async {
-                let removed =
-                    threads.run_to_completion(move || closed.remove(&spool, order, home_source)).await;
+                let removed = threads
+                    .run(Whose::Node, IoClass::MustFinish, move || closed.remove(&spool, order, home_source))
+                    .await;
                 // A login may have been under way.
                 sessions.kick(&account.user, DELETED);
                 removed
@@ -129,7 +131,8 @@ impl Services {
         }
 
         let directory = Arc::clone(&self.directory);
-        let found = self.threads.run_for_site(move || directory.journal_in(&named_home)).await??;
+        let found =
+            self.threads.run(Whose::Node, IoClass::Site, move || directory.journal_in(&named_home)).await??;
         Ok(if found == Some(account_id(&user.account)) { user } else { recorded })
     }
 }

@@ -11,7 +11,7 @@ use catalog::Entry;
 
 use crate::services::Services;
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// The result of a search is used for this many times its duration, so that a command for all accounts stays linear.
 const REUSE_FACTOR: u32 = 10;
@@ -44,7 +44,8 @@ impl Services {
         let directory = Arc::clone(&self.directory);
         let home = directory.absolute(&entry.stored().filter(|_| !entry.is_deletion_pending())?.home);
         let load = directory.load_of(entry);
-        let found = self.threads.run_for(&load, IoKind::Site, move || directory.journal_in(&home)).await;
+        let found =
+            self.threads.run(Whose::Account(&load), IoClass::Site, move || directory.journal_in(&home)).await;
         if found.ok()?.ok()? == Some(entry.record.id()) {
             return None;
         }

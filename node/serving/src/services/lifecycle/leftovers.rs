@@ -7,13 +7,13 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use auth::UserName;
 use catalog::{Entry, Generation};
 
-use super::{AccountAdminError, on_volume};
+use super::AccountAdminError;
 use crate::accounts::homes::directory::REFRESH;
 use crate::accounts::homes::places::Place;
 use crate::accounts::removal::aside::{Periods, Remains, RemainsKind};
 use crate::services::Services;
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const TRANSFER_AGE_MAX: Duration = Duration::from_secs(60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
@@ -88,13 +88,17 @@ enum Watch {
 impl Services {
     async fn list_remains(&self) -> Result<Vec<Remains>, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
-        on_volume(&self.threads, move || Remains::list(&*directory.fs, directory.root())).await
+        Ok(self
+            .threads
+            .run(Whose::Node, IoClass::Site, move || Remains::list(&*directory.fs, directory.root()))
+            .await??)
     }
 
     /// The accounts with a place under a former name. One whose home cannot be read is left out.
     pub async fn misplaced_accounts(&self) -> Result<Vec<(Entry, Place)>, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
-        let mut renamed = self.threads.run_background(move || directory.renamed_accounts()).await?;
+        let mut renamed =
+            self.threads.run(Whose::Node, IoClass::Background, move || directory.renamed_accounts()).await?;
         let in_place = &self.lifecycle.in_place;
         renamed.retain(|entry| in_place.lock().get(&entry.record.id()) != Some(&PlacementVersion::of(entry)));
 
@@ -105,7 +109,7 @@ impl Services {
             let examined = entry.clone();
             match self
                 .threads
-                .run_for(&load, IoKind::Background, move || directory.misplaced(&examined))
+                .run(Whose::Account(&load), IoClass::Background, move || directory.misplaced(&examined))
                 .await
             {
                 Ok(Ok(Some(place))) => misplaced.push((entry, place)),
@@ -159,7 +163,7 @@ impl Services {
                 Ok(())
             };
 
-            let expired = self.threads.run_background(expire).await?;
+            let expired = self.threads.run(Whose::Node, IoClass::Background, expire).await?;
             // Another node may be doing the same.
             if expired.as_ref().is_err_and(|error| !error.is_not_found()) {
                 outcome = expired;

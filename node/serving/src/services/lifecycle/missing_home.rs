@@ -17,7 +17,7 @@ use model::user::REMOVED_MARK;
 use model::{AccountId, VersionVector};
 use replication::agreement::{Agreement, PeerCopy};
 
-use super::{AccountAdminError, on_volume};
+use super::AccountAdminError;
 use crate::accounts::Account;
 use crate::accounts::accept_loss::LossAction;
 use crate::accounts::admission::restore_mark::RestoreMark;
@@ -27,7 +27,7 @@ use crate::accounts::homes::files::names;
 use crate::accounts::removal::{DeletionOrder, DeletionScope};
 use crate::services::Services;
 use crate::time;
-use crate::volume::io_pool::IoKind;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// The accounts that each round of the background search looks at.
 const ROUND_ACCOUNTS: usize = 256;
@@ -90,7 +90,11 @@ impl Services {
         let directory = Arc::clone(&self.directory);
         let home = placement.home.clone();
         let load = directory.load_of(entry);
-        if !self.threads.run_for(&load, IoKind::Site, move || is_missing(&directory, &home)).await?? {
+        if !self
+            .threads
+            .run(Whose::Account(&load), IoClass::Site, move || is_missing(&directory, &home))
+            .await??
+        {
             missing_since.remove(&id);
         } else if missing_since.entry(id).or_insert_with(time::now).elapsed() >= GRACE {
             missing_since.remove(&id);
@@ -152,7 +156,7 @@ impl Services {
         }
 
         let missing = Arc::clone(account);
-        if on_volume(&self.threads, move || missing.has_outside_mbox()).await? {
+        if self.threads.run(Whose::Node, IoClass::Site, move || missing.has_outside_mbox()).await?? {
             return Err(AccountError::Protected("an mbox file outside its home still has mail").into());
         }
         if self.is_in_outage(account).await? {
@@ -168,12 +172,12 @@ impl Services {
     pub async fn is_in_outage(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
         let missing = Arc::clone(account);
-        on_volume(&self.threads, move || is_outage(&directory, &missing)).await
+        Ok(self.threads.run(Whose::Node, IoClass::Site, move || is_outage(&directory, &missing)).await??)
     }
 
     pub async fn has_lost_home(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
         let missing = Arc::clone(account);
-        Ok(on_volume(&self.threads, move || missing.is_home_removed()).await?
+        Ok(self.threads.run(Whose::Node, IoClass::Site, move || missing.is_home_removed()).await??
             && self.registry.has_witness(account.id).await?)
     }
 
@@ -191,12 +195,16 @@ impl Services {
         let wanted = account.home().to_owned();
         let parent = wanted.parent().unwrap_or(&wanted).to_owned();
         let directory = Arc::clone(&self.directory);
-        let found = on_volume(&self.threads, move || {
+        let found = self.threads.run(Whose::Node, IoClass::Site, move || {
             let beside = names(&*directory.fs, &parent)?.into_iter().map(|name| parent.join(name));
             homes.extend(beside.filter(|home| directory.in_home(home).is_empty()));
-            Ok(homes.into_iter().find(|home| directory.journal_in(home).is_ok_and(|found| found == Some(id))))
+            nfs_compat::Result::Ok(
+                homes
+                    .into_iter()
+                    .find(|home| directory.journal_in(home).is_ok_and(|found| found == Some(id))),
+            )
         });
-        match found.await? {
+        match found.await?? {
             Some(recorded) => Err(AccountError::StoredElsewhere { recorded, wanted }.into()),
             None => Ok(()),
         }

@@ -35,7 +35,7 @@ use tokio::sync::watch;
 use super::Services;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::REFRESH;
-use crate::volume::io_pool::IoPool;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Changes of the catalog come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(200);
@@ -86,7 +86,7 @@ impl Services {
     pub fn commit(&self, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), AccountError>> {
         Box::pin(async move {
             let directory = Arc::clone(&self.directory);
-            Ok(self.threads.run_for_site(move || directory.commit(entries)).await??)
+            Ok(self.threads.run(Whose::Node, IoClass::Site, move || directory.commit(entries)).await??)
         })
     }
 
@@ -94,7 +94,7 @@ impl Services {
     pub fn refresh_catalog(&self) -> BoxFuture<'_, Result<(), AccountError>> {
         Box::pin(async move {
             let directory = Arc::clone(&self.directory);
-            Ok(self.threads.run_for_site(move || directory.refresh()).await??)
+            Ok(self.threads.run(Whose::Node, IoClass::Site, move || directory.refresh()).await??)
         })
     }
 
@@ -214,7 +214,7 @@ async fn maintain_files(services: &Services, locking: &Locking) {
 
         let directory = Arc::clone(&services.directory);
         let is_alone = locking.nodes().len() == 1;
-        let maintained = on_volume(&services.threads, move || {
+        let maintained = services.threads.run(Whose::Node, IoClass::Site, move || {
             if !is_alone {
                 directory.refresh()?;
                 directory.shares.store.refresh()?;
@@ -222,7 +222,7 @@ async fn maintain_files(services: &Services, locking: &Locking) {
             directory.shares.store.compact()?;
             directory.catalog.compact()
         });
-        if let Err(error) = maintained.await {
+        if let Err(error) = async { Ok::<_, AccountAdminError>(maintained.await??) }.await {
             tracing::debug!(%error, "cannot read or compact the account catalog; will retry");
         }
     }
@@ -236,12 +236,4 @@ async fn follow_changes(services: &Services) {
         // Ownership and the user database change without a signal.
         let _ = tokio::time::timeout(REFRESH, changes.changed()).await;
     }
-}
-
-/// Runs blocking work on the mail volume.
-async fn on_volume<T: Send + 'static>(
-    threads: &IoPool,
-    work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
-) -> Result<T, AccountAdminError> {
-    Ok(threads.run_for_site(work).await??)
 }

@@ -10,12 +10,13 @@ use account::api::open_retry::RETRY_PERIOD;
 use auth::UserRecord;
 use replication::agreement::PeerCopy;
 
-use super::{AccountAdminError, on_volume};
+use super::AccountAdminError;
 use crate::accounts::Account;
 use crate::accounts::accept_loss::LossAction;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::REFRESH;
 use crate::services::Services;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// How long a caller waits for a refill that another has started.
 const OTHER_CALLER_WAIT: Duration = Duration::from_secs(5);
@@ -25,7 +26,7 @@ impl Services {
     /// What the reachable peers have of an account that is offline.
     pub async fn peer_copy(&self, account: &Arc<Account>) -> Result<PeerCopy, AccountError> {
         let offline = Arc::clone(account);
-        let had = self.threads.run_for_site(move || offline.last_version()).await??;
+        let had = self.threads.run(Whose::Node, IoClass::Site, move || offline.last_version()).await??;
         Ok(self.registry.replicator().best_copy(&account.replica(), had.as_ref()).await)
     }
 
@@ -47,7 +48,10 @@ impl Services {
         // A home without a journal may be unmounted, or meant for the name's next user.
         let directory = Arc::clone(&self.directory);
         let home = account.home().to_owned();
-        let found = on_volume(&self.threads, move || Ok(directory.journal_in(&home).ok().flatten())).await?;
+        let found = self
+            .threads
+            .run(Whose::Node, IoClass::Site, move || directory.journal_in(&home).ok().flatten())
+            .await?;
 
         if found == Some(account.id) && self.peer_copy(account).await? == PeerCopy::Complete {
             self.begin_refill(account).await?;

@@ -20,6 +20,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::AccountDirectory;
 use crate::accounts::homes::{journal_scan, old_notes};
 use crate::services::Services;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 /// The pause between two looks at all witnesses grows with them, so that their share of the processor does not.
@@ -113,7 +114,7 @@ async fn search(services: &Services, locking: &Locking, is_damaged: bool) -> Res
     let directory = Arc::clone(&services.directory);
     let root = services.homes.root().to_owned();
     let read = move || old_notes::recorded_users(&*directory.fs, &root);
-    let mut names = services.threads.run_for_site(read).await??;
+    let mut names = services.threads.run(Whose::Node, IoClass::Site, read).await??;
     names.extend(
         wanted.keys().filter_map(|id| Some(services.directory.catalog.read().get(*id)?.user().clone())),
     );
@@ -132,7 +133,10 @@ async fn search(services: &Services, locking: &Locking, is_damaged: bool) -> Res
     if (is_damaged || !left.is_empty()) && !services.directory.owners.is_per_user() {
         let directory = Arc::clone(&services.directory);
         let root = services.homes.root().to_owned();
-        services.threads.run_for_site(move || search_tree(&directory, &root, names, &left)).await??;
+        services
+            .threads
+            .run(Whose::Node, IoClass::Site, move || search_tree(&directory, &root, names, &left))
+            .await??;
     }
 
     let missing = unplaced(services, locking).len();
@@ -163,7 +167,7 @@ async fn search_users(services: &Services, names: &[UserName]) -> Result<()> {
         });
         directory.commit(found.collect())
     };
-    Ok(services.threads.run_for_site(read).await??)
+    Ok(services.threads.run(Whose::Node, IoClass::Site, read).await??)
 }
 
 /// Blocking.

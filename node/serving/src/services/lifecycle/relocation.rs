@@ -18,6 +18,7 @@ use crate::accounts::homes::claims::HeldPlace;
 use crate::accounts::homes::relocation::Move;
 use crate::services::{RENAMED, Services};
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// How long the command waits for the interim mail to arrive.
 const MERGE_WAIT: Duration = Duration::from_secs(20);
@@ -147,7 +148,9 @@ impl Services {
             }
         } else if trigger == Trigger::Background {
             let directory = Arc::clone(&self.directory);
-            self.threads.run_for_site(move || directory.update_copy(&entry, account.home())).await??;
+            self.threads
+                .run(Whose::Node, IoClass::Site, move || directory.update_copy(&entry, account.home()))
+                .await??;
             return Ok(Relocated::Moved(Vec::new()));
         }
 
@@ -164,7 +167,7 @@ impl Services {
         let record = entry.record.clone();
         let directory = Arc::clone(&self.directory);
         let examined = Arc::clone(account);
-        let planned = self.threads.run_for_site(move || {
+        let planned = self.threads.run(Whose::Node, IoClass::Site, move || {
             let plan = directory.plan_relocation(&examined, entry, named)?;
             let obstacle = directory.obstacle(&plan)?;
             Ok((plan, obstacle))
@@ -184,7 +187,7 @@ impl Services {
         let moving = Arc::clone(account);
         let work = move || directory.relocate(&moving, &plan);
         if moves.is_empty() {
-            self.threads.run_for_site(work).await??;
+            self.threads.run(Whose::Node, IoClass::Site, work).await??;
             return Ok(Relocated::Moved(moves));
         }
         if trigger == Trigger::Background && self.watched(&record, |watched| watched.refused == moves) {
@@ -192,7 +195,8 @@ impl Services {
         }
 
         self.sessions.kick_bound(&account.user, RENAMED);
-        let outcome = self.registry.retire(account, self.threads.run_to_completion(work)).await??;
+        let outcome =
+            self.registry.retire(account, self.threads.run(Whose::Node, IoClass::MustFinish, work)).await??;
         // A remembered login has the former home.
         self.sessions.forget_logins();
 

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use catalog::Entry;
 
-use super::{AccountAdminError, on_volume};
+use super::AccountAdminError;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::relocation::is_vacant;
 use crate::services::Services;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// An account that was created this soon after a deletion may have been opened for the former user.
 const REOPENED_WITHIN_US: u64 = 24 * 3600 * 1_000_000;
@@ -34,12 +35,14 @@ impl Services {
         let directory = Arc::clone(&self.directory);
         let homes = [from.clone(), account.home().to_owned()];
         let id = account.id;
-        let can_move = on_volume(&self.threads, move || {
+        let can_move = self.threads.run(Whose::Node, IoClass::Site, move || {
             let [from, to] = &homes;
-            Ok(directory.journal_in(from).is_ok_and(|found| found == Some(id))
-                && is_vacant(&*directory.fs_in(to)?, to)?)
+            nfs_compat::Result::Ok(
+                directory.journal_in(from).is_ok_and(|found| found == Some(id))
+                    && is_vacant(&*directory.fs_in(to)?, to)?,
+            )
         });
-        if !can_move.await? || self.has_alias(account).await? {
+        if !can_move.await?? || self.has_alias(account).await? {
             return Ok(false);
         }
 
@@ -50,7 +53,9 @@ impl Services {
         // The account would stay closed if this were cancelled.
         let moved = tokio::spawn(async move {
             let account = Arc::clone(&closed);
-            let work = threads.run_to_completion(move || directory.move_home(&closed, &from, closed.home()));
+            let work = threads.run(Whose::Node, IoClass::MustFinish, move || {
+                directory.move_home(&closed, &from, closed.home())
+            });
             registry.retire(&account, work).await??
         });
         moved.await.map_err(AccountError::from)??;

@@ -18,7 +18,7 @@ use model::user::{KEPT_MARK, account_id};
 use model::{AccountId, AccountState, Flag, MailboxId, MailboxName};
 use replication::AUDIT;
 
-use super::{AccountAdminError, DEBOUNCE, on_volume};
+use super::{AccountAdminError, DEBOUNCE};
 use crate::accounts::Account;
 use crate::accounts::admission::rollback_check::IfArriving;
 use crate::accounts::error::AccountError;
@@ -27,6 +27,7 @@ use crate::accounts::homes::resolve::KEPT_HOMES;
 use crate::accounts::removal::queue::{QueuedMessage, Transfer, TransferTarget};
 use crate::services::Services;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const BATCH_MESSAGES: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -71,7 +72,10 @@ impl Services {
 
     pub(super) async fn list_transfers(&self) -> Result<Vec<Transfer>, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
-        on_volume(&self.threads, move || Transfer::list(&*directory.fs, directory.root())).await
+        Ok(self
+            .threads
+            .run(Whose::Node, IoClass::Site, move || Transfer::list(&*directory.fs, directory.root()))
+            .await??)
     }
 
     /// Returns whether all mail that was queued from this account has been imported in time.
@@ -97,7 +101,7 @@ impl Services {
     ) -> Result<T, AccountAdminError> {
         let transfer = transfer.clone();
         let fs = Arc::clone(&self.directory.fs);
-        on_volume(&self.threads, move || work(&transfer, &*fs)).await
+        Ok(self.threads.run(Whose::Node, IoClass::Site, move || work(&transfer, &*fs)).await??)
     }
 
     /// Does nothing unless this node owns the target.
@@ -117,7 +121,10 @@ impl Services {
         let count = queued.len();
         let state = account.state().await.map_err(AccountError::from)?;
         let snapshot = account.ensure_open().await?;
-        let lacking = self.threads.run_background(move || lacking(queued, &state, &snapshot)).await?;
+        let lacking = self
+            .threads
+            .run(Whose::Node, IoClass::Background, move || lacking(queued, &state, &snapshot))
+            .await?;
 
         self.import_all(&account, transfer, target, lacking).await.map_err(AccountError::from)?;
         if account.user.contains(KEPT_MARK) {

@@ -10,6 +10,7 @@ use model::user::account_id;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::services::Services;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const MOVING: &str = "the account is moving to another server";
 
@@ -57,7 +58,9 @@ impl Services {
         let done = tokio::spawn(async move {
             let _one = registry.changing.lock().await;
             let closed = Arc::clone(&account);
-            registry.retire(&account, threads.run_to_completion(move || work(&closed))).await??
+            registry
+                .retire(&account, threads.run(Whose::Node, IoClass::MustFinish, move || work(&closed)))
+                .await??
         });
         done.await?
     }

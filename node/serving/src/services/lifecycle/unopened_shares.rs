@@ -15,6 +15,7 @@ use super::AccountAdminError;
 use crate::accounts::homes::foreign_store::ForeignStore;
 use crate::pool::Urgency;
 use crate::services::Services;
+use crate::volume::io_pool::{IoClass, Whose};
 
 /// Accounts change their owners most often just after a start, so the interval doubles from round to round.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -63,7 +64,7 @@ impl Services {
         let default = self.registry.default_location().cloned();
         let fs = self.fs_of(&user);
         let name = user.user.clone();
-        let is_sharing = self.threads.run_background(move || {
+        let is_sharing = self.threads.run(Whose::Node, IoClass::Background, move || {
             Ok::<_, AccountAdminError>(
                 match location.foreign_store(&*fs, default.as_ref(), name.as_str())? {
                     Some(ForeignStore::InPlace(store)) => has_acl(&*fs, &store.root, DEPTH_MAX)?,

@@ -34,6 +34,7 @@ use crate::cli::select_users::{UserPosition, UserSelector};
 use crate::cli::table::table;
 use crate::cli::target::CommandTarget;
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
@@ -128,7 +129,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
         let fs = with_side_files(fs, &place, location.as_ref(), user.as_str(), configured.as_ref())?;
         inspect_store(&*fs, &place.home, &path, configured)
     };
-    let read = services.threads.run_command(inspect).await?;
+    let read = services.threads.run(Whose::Node, IoClass::Command, inspect).await?;
     let InspectedStore { kind, store, quota, is_served, is_in_place } = read?;
     let is_handed_back = services.directory.catalog.read().entry(&record.account).record.is_handed_back();
     if is_handed_back && !is_in_place && !args.dry_run {
@@ -203,7 +204,7 @@ async fn has_later_mail(
 
     let store = Arc::clone(store);
     let threads = &context.running.services.threads;
-    Ok(threads.run_command(move || verifier.lacks_mail_of(&store, &shown)).await?)
+    Ok(threads.run(Whose::Node, IoClass::Command, move || verifier.lacks_mail_of(&store, &shown)).await?)
 }
 
 /// Adds what a user who went back to the old server has received there.
@@ -218,7 +219,7 @@ async fn copy_again(
         let account = context.open(record).await?.account;
         let note =
             move || retaken::write(&*account.fs, &Home::recognise(&*account.fs, account.home())?, &store);
-        context.running.services.threads.run_command(note).await??;
+        context.running.services.threads.run(Whose::Node, IoClass::Command, note).await??;
     }
     Ok(exit)
 }

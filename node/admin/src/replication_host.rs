@@ -23,10 +23,9 @@ use crate::accounts::error::AccountError;
 use crate::accounts::{Account, witness};
 use crate::admin::health::CheckSite;
 use crate::admin::{AdminContext, SiteOperation as _};
-use crate::cluster::router::AccountRoute;
+use crate::cluster::at_owner::AccountRoute;
 use crate::context::NodeContext;
 use crate::pool::Urgency;
-use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
 /// A survey is spread over several threads, because each waits for the file server most of the time.
@@ -107,8 +106,7 @@ impl SiteOwnership for NodeContext {
     }
 
     async fn require_owner(&self, account: AccountId, wait: Duration) -> Result<(), Receipt> {
-        self.services.departures.wait_for_handover(account.bucket()).await;
-        match self.services.router.wait_for_owner(account, time::now() + wait).await {
+        match self.services.router.wait_for_owner(account, wait).await {
             Ok(AccountRoute::Local) => Ok(()),
             Ok(AccountRoute::Node(node)) => Err(match self.peer_address(node) {
                 Some(address) => Receipt::Redirect { node, address },
@@ -119,7 +117,8 @@ impl SiteOwnership for NodeContext {
     }
 
     fn is_serving(&self, account: AccountId) -> bool {
-        !self.services.is_moving_or_remote(account) && self.services.router.lease_state() == LeaseState::Held
+        !self.services.router.is_moving_or_remote(account)
+            && self.services.router.lease_state() == LeaseState::Held
     }
 
     fn ownership_version(&self) -> watch::Receiver<u64> {

@@ -8,13 +8,13 @@
 //! - A spool file stays in this node's spool until every recipient has a reply, because the owner links
 //!   it from there. A short message can travel inline instead, without a file.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use account::Refused;
 use account::api::Append;
 use auth::UserRecord;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use model::ownership::OwnerNode;
@@ -26,13 +26,12 @@ use store::spool::Spooled;
 use tokio::sync::oneshot;
 
 use crate::budgets::shares::Shares;
-use crate::cluster::refusals::{Refusal, Refusals};
+use crate::cluster::at_owner::{AccountRoute, Attempt};
 use crate::cluster::router::{OWNER_WAIT, Router, unknown_node};
 use crate::delivery::{DeliveryError, DeliveryReport, Filter};
 use crate::pool::Urgency;
 use crate::services::Services;
 use crate::telemetry::metrics::{ByResult, Metrics};
-use crate::time;
 use crate::volume::io_pool::{IoClass, IoPool, Whose};
 
 /// Time limit for the owner to store a message and reply. MTAs wait ten minutes (RFC 5321 §4.5.3.2.6).
@@ -53,8 +52,7 @@ pub struct RecipientDelivery {
     record: UserRecord,
     append: Append,
     envelope: session::Envelope,
-    refusals: Refusals,
-    answer: oneshot::Sender<RecipientResult>,
+    answer: Mutex<Option<oneshot::Sender<RecipientResult>>>,
 }
 
 impl RecipientDelivery {
@@ -64,12 +62,14 @@ impl RecipientDelivery {
         envelope: session::Envelope,
     ) -> (Self, oneshot::Receiver<RecipientResult>) {
         let (answer, answered) = oneshot::channel();
-        (Self { record, append, envelope, refusals: Refusals::default(), answer }, answered)
+        (Self { record, append, envelope, answer: Mutex::new(Some(answer)) }, answered)
     }
 
-    fn reply(self, delivered: RecipientResult) {
-        // The session may have ended.
-        let _ = self.answer.send(delivered);
+    fn reply(&self, delivered: RecipientResult) {
+        if let Some(answer) = self.answer.lock().take() {
+            // The session may have ended.
+            let _ = answer.send(delivered);
+        }
     }
 
     fn recipient(&self) -> Recipient {
@@ -110,7 +110,7 @@ impl RecipientBatch {
     pub async fn dispatch(&self, services: &Services, session: &str) {
         let gathered = self.waiting.lock().take();
         if let Some(gathered) = gathered {
-            Deliverer::new(services).forward(session, &self.body, gathered).await;
+            Deliverer::new(services).forward(session, &self.body, &gathered).await;
         }
     }
 }
@@ -133,58 +133,32 @@ impl<'a> Deliverer<'a> {
     }
 
     /// Delivers a message at each recipient's current owner and reports each result.
-    async fn forward(&self, session: &str, body: &Arc<Spooled>, mut pending: Vec<RecipientDelivery>) {
-        let until = time::now() + OWNER_WAIT;
-        loop {
-            let mut local = Vec::new();
-            let mut unowned = Vec::new();
-            let mut by_node: BTreeMap<u8, Vec<RecipientDelivery>> = BTreeMap::new();
-            for delivery in pending {
-                match self.router.owner(account_id(&delivery.record.account)) {
-                    OwnerNode::Local => local.push(delivery),
-                    OwnerNode::Node(node) => by_node.entry(node).or_default().push(delivery),
-                    OwnerNode::Unowned => unowned.push(delivery),
-                }
+    async fn forward(&self, session: &str, body: &Arc<Spooled>, deliveries: &[RecipientDelivery]) {
+        let accounts: Vec<_> =
+            deliveries.iter().map(|delivery| account_id(&delivery.record.account)).collect();
+        let attempts = |route, positions: Vec<usize>| {
+            let group = positions.into_iter().map(|position| &deliveries[position]);
+            match route {
+                AccountRoute::Local => join_all(group.map(|delivery| self.deliver_here(delivery))).boxed(),
+                AccountRoute::Node(node) => self.transfer(session, body, node, group.collect()).boxed(),
             }
-            for delivery in &unowned {
-                self.router.request_ownership(account_id(&delivery.record.account));
-            }
+        };
 
-            let local = join_all(local.into_iter().map(|delivery| self.deliver_here(delivery, until)));
-            let remote =
-                join_all(by_node.into_iter().map(|(node, group)| self.transfer(session, body, node, group)));
-            let (stayed, left) = tokio::join!(local, remote);
-
-            let left = left.into_iter().flatten().chain(stayed.into_iter().flatten());
-            pending = left.chain(unowned).collect();
-            if pending.is_empty() {
-                return;
-            }
-            if !self.router.wait_to_retry(until).await {
-                break;
-            }
-        }
-
-        for delivery in pending {
-            let why = "timed out waiting for the account to have an owner";
-            tracing::warn!(user = delivery.record.user.as_str(), why, "delivery deferred");
-            self.count_delivery("refused");
-            delivery.reply(Err(refused::lmtp(&Refused::Unavailable(why.into()))));
+        for (position, why) in self.router.at_owners(&accounts, OWNER_WAIT, &attempts).await {
+            let delivery = &deliveries[position];
+            tracing::warn!(user = delivery.record.user.as_str(), %why, "delivery deferred");
+            let deferred = Refused::Unavailable("the account has no owner that can be reached".into());
+            self.conclude(delivery, "refused", Err(refused::lmtp(&deferred)));
         }
     }
 
-    /// Delivers to a locally owned account. Returns the delivery for a retry if the account has moved away.
-    async fn deliver_here(&self, delivery: RecipientDelivery, until: Instant) -> Option<RecipientDelivery> {
-        let stored = match self
-            .store(&delivery.record, delivery.append.clone(), Some(&delivery.envelope))
-            .await
-        {
-            Err(DeliveryError::Refused(Refused::NotOwner)) if time::now() < until => return Some(delivery),
-            stored => stored,
-        };
-        self.count_delivery(if stored.is_ok() { "stored" } else { "refused" });
-        delivery.reply(stored.map_err(|why| why.reply()));
-        None
+    /// Delivers to a locally owned account.
+    async fn deliver_here(&self, delivery: &RecipientDelivery) -> Attempt<()> {
+        match self.store(&delivery.record, delivery.append.clone(), Some(&delivery.envelope)).await {
+            Ok(()) => self.conclude(delivery, "stored", Ok(())),
+            Err(DeliveryError::Refused(Refused::NotOwner)) => Attempt::Moved,
+            Err(why) => self.conclude(delivery, "refused", Err(why.reply())),
+        }
     }
 
     /// Delivers one message to one recipient, wherever the account is.
@@ -200,7 +174,7 @@ impl<'a> Deliverer<'a> {
                 return Ok(());
             };
             let (delivery, answered) = RecipientDelivery::new(record, append, envelope);
-            self.forward(session, &body, vec![delivery]).await;
+            self.forward(session, &body, &[delivery]).await;
             // `forward` has already sent the result.
             answered.await.unwrap_or_else(|_| Err(refused::lmtp(&Refused::Unknown)))
         })
@@ -237,7 +211,7 @@ impl<'a> Deliverer<'a> {
 
         self.shares.note_activity(id);
         let opened = self.accounts.open(record).await;
-        let account = opened.map_err(|why| match self.accounts.is_moving_or_remote(id) {
+        let account = opened.map_err(|why| match self.router.is_moving_or_remote(id) {
             true => Refused::NotOwner,
             false => Refused::Unavailable(why.to_string()),
         })?;
@@ -250,32 +224,39 @@ impl<'a> Deliverer<'a> {
         }
     }
 
-    fn count_delivery(&self, result: &'static str) {
+    /// Replies to a recipient, and counts the delivery with the label `result`.
+    fn conclude(
+        &self,
+        delivery: &RecipientDelivery,
+        result: &'static str,
+        reply: RecipientResult,
+    ) -> Attempt<()> {
         self.metrics.deliveries.get_or_create(&ByResult { protocol: "lmtp", result }).inc();
+        delivery.reply(reply);
+        Attempt::Done(())
     }
 
-    /// Sends a message to one owner. Returns the deliveries that must be retried.
+    /// Sends a message to one owner.
     async fn transfer(
         &self,
         session: &str,
         body: &Arc<Spooled>,
         node: u8,
-        group: Vec<RecipientDelivery>,
-    ) -> Vec<RecipientDelivery> {
+        group: Vec<&RecipientDelivery>,
+    ) -> Vec<Attempt<()>> {
         let inline_peers = &self.router.inline_peers;
         let accepts_inline = inline_peers.lock().contains(&node);
         let inline = if accepts_inline { body.try_octets() } else { None };
         if inline.is_none()
             && let Err(why) = self.spool_for_transfer(body).await
         {
-            for delivery in group {
-                self.count_delivery("refused");
-                delivery.reply(Err(refused::lmtp(&why)));
-            }
-            return Vec::new();
+            return group
+                .iter()
+                .map(|delivery| self.conclude(delivery, "refused", Err(refused::lmtp(&why))))
+                .collect();
         }
 
-        let recipients = group.iter().map(RecipientDelivery::recipient).collect();
+        let recipients = group.iter().map(|delivery| delivery.recipient()).collect();
         // All recipients share the sender and the message id.
         let sender = group.first().map(|first| first.envelope.sender.to_string());
         let message_id = group.first().map(|first| first.envelope.message_id.to_string()).unwrap_or_default();
@@ -297,9 +278,10 @@ impl<'a> Deliverer<'a> {
             message_id,
         };
 
+        let unreachable = |why: String| group.iter().map(|_| Attempt::Unreachable(why.clone())).collect();
         let Some(channel) = self.router.channel(node) else {
             tracing::warn!(node, "cannot forward a delivery; will retry: {}", unknown_node(node));
-            return group;
+            return unreachable(unknown_node(node));
         };
         let outcomes = match relay::deliver(channel, &envelope, TRANSFER_WAIT).await {
             Ok(Delivered { outcomes, accepts_inline }) => {
@@ -313,8 +295,7 @@ impl<'a> Deliverer<'a> {
                 // The node may have been rolled back to a release without inline messages.
                 inline_peers.lock().remove(&node);
                 tracing::warn!(node, "the owning node did not accept a delivery; will retry: {why}");
-                self.router.count_retry("unreachable");
-                return group;
+                return unreachable(why);
             }
             Err(DeliverError::Unknown(why)) => {
                 tracing::warn!(node, "the outcome of a forwarded delivery is unknown: {why}");
@@ -322,21 +303,7 @@ impl<'a> Deliverer<'a> {
             }
         };
 
-        let mut again = Vec::new();
-        let mut newest = None;
-        for (mut delivery, outcome) in group.into_iter().zip(outcomes) {
-            if let Outcome::NotOwner(version) = outcome {
-                newest = newest.max(Some(version));
-                delivery.refusals.record(Refusal { node, version }, self.router.current_version());
-            }
-            again.extend(self.reply_or_retry(delivery, outcome));
-        }
-
-        if let Some(version) = newest {
-            self.router.count_retry("not_owner");
-            self.router.catch_up(version).await;
-        }
-        again
+        group.iter().zip(outcomes).map(|(delivery, outcome)| self.reply_or_retry(delivery, outcome)).collect()
     }
 
     /// Writes the message to a stable spool file, so that the owning node can link it.
@@ -353,24 +320,18 @@ impl<'a> Deliverer<'a> {
         }
     }
 
-    /// Reports a recipient's result, or returns the delivery if it must be retried.
-    fn reply_or_retry(&self, delivery: RecipientDelivery, outcome: Outcome) -> Option<RecipientDelivery> {
-        let (result, told) = match outcome {
-            Outcome::Stored => ("forwarded", Ok(())),
+    /// Reports a recipient's result, unless the delivery must be retried.
+    fn reply_or_retry(&self, delivery: &RecipientDelivery, outcome: Outcome) -> Attempt<()> {
+        match outcome {
+            Outcome::Stored => self.conclude(delivery, "forwarded", Ok(())),
             Outcome::Refused(reply) => {
-                ("refused", Err(LmtpReply::from_remote(reply.code, &reply.enhanced, reply.text)))
+                let reply = LmtpReply::from_remote(reply.code, &reply.enhanced, reply.text);
+                self.conclude(delivery, "refused", Err(reply))
             }
-            Outcome::NotOwner(_) if delivery.refusals.allow_retry() => return Some(delivery),
-            Outcome::NotOwner(_) => {
-                let why = "the nodes do not agree yet on who owns the account";
-                ("refused", Err(refused::lmtp(&Refused::Unavailable(why.into()))))
-            }
+            Outcome::NotOwner(version) => Attempt::NotOwner(version),
             // A retry is safe, because any owner recognizes the message by its delivery key.
-            Outcome::Unknown if delivery.append.delivery.is_some() => return Some(delivery),
-            Outcome::Unknown => ("unknown", Err(refused::lmtp(&Refused::Unknown))),
-        };
-        self.count_delivery(result);
-        delivery.reply(told);
-        None
+            Outcome::Unknown if delivery.append.delivery.is_some() => Attempt::Moved,
+            Outcome::Unknown => self.conclude(delivery, "unknown", Err(refused::lmtp(&Refused::Unknown))),
+        }
     }
 }

@@ -64,7 +64,6 @@ use crate::accounts::registry::takeovers::TakeOvers;
 use crate::accounts::witness::RaftWitness;
 use crate::accounts::{Registry, RegistryContext};
 use crate::budgets::descriptors::FileLimit;
-use crate::cluster::departures::Departures;
 use crate::cluster::ownership::BucketOwners;
 use crate::cluster::router::{self, OwnershipMap, Router, SingleNodeOwnership};
 use crate::cluster::sessions::SessionTable;
@@ -405,7 +404,6 @@ impl ServiceParts {
             events: Arc::clone(&shared.events),
             metrics: Arc::clone(&shared.metrics),
             router,
-            departures: Departures::default(),
             local_shared: LocalSharedQueue::default(),
             private_indexes: PrivateIndexes::new(&config.acl),
             names: protocols::names(config),

@@ -101,7 +101,7 @@ async fn recount(node: &Arc<NodeContext>, record: &UserRecord) -> Result<QuotaAm
 }
 
 async fn usage(node: &Arc<NodeContext>, record: &UserRecord) -> Result<(Arc<Quota>, QuotaAmount), String> {
-    if !node.services.is_moving_or_remote(account_id(&record.account)) {
+    if !node.services.router.is_moving_or_remote(account_id(&record.account)) {
         let account = node.services.open(record).await.map_err(|error| error.to_string())?;
         let snapshot = account.snapshot().ok_or("the account was closed")?;
         return Ok((snapshot.quota.current(), snapshot.quota.current().used(&snapshot)));

@@ -62,7 +62,7 @@ fn a_node_that_loses_the_majority_during_its_handovers_does_not_wait_for_each_on
     let stopping = site.begin_stop(1);
     eventually("the handovers", || {
         stopping.is_finished()
-            || users.iter().all(|user| services.departures.is_leaving(account(user).bucket()))
+            || users.iter().all(|user| services.router.departures.is_leaving(account(user).bucket()))
     });
     site.kill(3);
     site.kill(2);

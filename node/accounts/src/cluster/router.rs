@@ -5,8 +5,7 @@
 //!
 //! Invariants:
 //! - A session or delivery starts only at a node that confirms that it owns the account.
-//! - A refused request was not started, so it can be retried elsewhere. Retries are limited by
-//!   [`Refusals`], and to [`OWNER_WAIT`] while the account has no reachable owner.
+//! - A refused request was not started, so [`super::at_owner`] can retry it elsewhere.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,11 +21,10 @@ use rpc::relay::{self, Declined, Pipe, RelayOpen, RelayOpenError};
 use thread_safe::ThreadSafe;
 use tokio::sync::watch;
 
-use crate::cluster::departures::{HandoverError, any_account};
-use crate::cluster::refusals::{Refusal, Refusals};
+use crate::cluster::at_owner::Attempt;
+use crate::cluster::departures::{Departures, HandoverError, any_account};
 use crate::cluster::sessions::SessionTable;
 use crate::telemetry::metrics::{ByKind, Metrics};
-use crate::time;
 
 /// How long logins and deliveries wait for an owner before they fail temporarily. A dead node is replaced
 /// within 15 s.
@@ -34,7 +32,7 @@ pub const OWNER_WAIT: Duration = Duration::from_secs(20);
 /// Time limit for an owner to accept a session, which may include opening the account.
 pub const ADMIT_WAIT: Duration = Duration::from_secs(10);
 /// Delay before an unreachable owner is retried, unless ownership changes first.
-pub const RETRY_DELAY: Duration = Duration::from_millis(250);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Minimum interval between scans for sessions whose account has moved.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 /// Maximum wait to catch up with another node's ownership version.
@@ -129,21 +127,7 @@ impl OwnershipMap for SingleNodeOwnership {
     fn request_ownership(&self, _account: AccountId) {}
 }
 
-/// The node that serves an account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AccountRoute {
-    Local,
-    Node(u8),
-}
-
-/// The result of opening a session at the account's owner.
-pub enum Proxied {
-    /// The account has moved to this node in the meantime.
-    Local,
-    To(u8, Pipe),
-}
-
-/// Why no node accepted a session. The session was not started.
+/// Why the owner did not accept a session. The session was not started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RoutingError {
     #[error("the user has too many sessions")]
@@ -161,13 +145,22 @@ pub struct Router {
     metrics: Arc<Metrics>,
     /// True once no more ownership updates will arrive.
     closed: watch::Sender<bool>,
+    /// The buckets that are being handed over to other nodes.
+    pub departures: Arc<Departures>,
     /// The nodes that get short messages inline, instead of through the spool (L-CN2).
     pub inline_peers: Arc<Mutex<BTreeSet<u8>>>,
 }
 
 impl Router {
     pub fn new(owners: Arc<dyn OwnershipMap>, channels: Option<Channels>, metrics: Arc<Metrics>) -> Self {
-        Self { owners, channels, metrics, closed: watch::Sender::new(false), inline_peers: Arc::default() }
+        Self {
+            owners,
+            channels,
+            metrics,
+            closed: watch::Sender::new(false),
+            departures: Arc::default(),
+            inline_peers: Arc::default(),
+        }
     }
 
     /// Ends all waits for an owner. Called when the node stops without a quorum, because no more updates will
@@ -176,8 +169,23 @@ impl Router {
         self.closed.send_replace(true);
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        *self.closed.borrow()
+    }
+
     pub fn owner(&self, account: AccountId) -> OwnerNode {
         self.owners.owner(account)
+    }
+
+    /// Whether the account is being handed over or is not owned by this node.
+    pub fn is_moving_or_remote(&self, account: AccountId) -> bool {
+        self.departures.is_leaving(account.bucket()) || self.owner(account) != OwnerNode::Local
+    }
+
+    /// Waits for the end of any handover of the account, during which it cannot be opened.
+    pub async fn is_local_after_handover(&self, account: AccountId) -> bool {
+        self.departures.wait_for_handover(account.bucket()).await;
+        self.owner(account) == OwnerNode::Local
     }
 
     /// Hints that this node needs an unowned account.
@@ -278,37 +286,13 @@ impl Router {
         self.channels.as_ref()?.to(node)
     }
 
-    /// Waits for the account to have an owner.
-    pub fn wait_for_owner(
-        &self,
-        account: AccountId,
-        until: Instant,
-    ) -> BoxFuture<'_, Result<AccountRoute, RoutingError>> {
+    /// Makes one attempt to open a session at another node.
+    pub fn proxy<'a>(
+        &'a self,
+        node: u8,
+        open: &'a RelayOpen,
+    ) -> BoxFuture<'a, Attempt<Result<Pipe, RoutingError>>> {
         Box::pin(async move {
-            let mut version = self.owners.version();
-            loop {
-                version.borrow_and_update();
-                match self.owners.owner(account) {
-                    OwnerNode::Local => return Ok(AccountRoute::Local),
-                    OwnerNode::Node(node) => return Ok(AccountRoute::Node(node)),
-                    OwnerNode::Unowned => self.owners.request_ownership(account),
-                }
-                if !self.wait(&mut version, until).await {
-                    return Err(RoutingError::Unavailable("no node owns the account now".into()));
-                }
-            }
-        })
-    }
-
-    /// Opens a session at the account's owner, retrying if ownership changes.
-    pub async fn proxy(&self, account: AccountId, open: &RelayOpen) -> Result<Proxied, RoutingError> {
-        let until = time::now() + OWNER_WAIT;
-        let mut refusals = Refusals::default();
-
-        loop {
-            let AccountRoute::Node(node) = self.wait_for_owner(account, until).await? else {
-                return Ok(Proxied::Local);
-            };
             let tried = match self.channel(node) {
                 Some(channel) => {
                     let open = RelayOpen { known: self.current_version(), ..open.clone() };
@@ -318,62 +302,24 @@ impl Router {
             };
 
             match tried {
-                Ok(pipe) => return Ok(Proxied::To(node, pipe)),
-                Err(RelayOpenError::Declined(Declined::NotOwner(version))) => {
-                    if !self
-                        .wait_after_refusal(account, Refusal { node, version }, &mut refusals, until)
-                        .await
-                    {
-                        let why = format!(
-                            "node {node} does not own the account, although this node's ownership \
-                             map says so"
-                        );
-                        return Err(RoutingError::Unavailable(why));
-                    }
-                }
+                Ok(pipe) => Attempt::Done(Ok(pipe)),
+                Err(RelayOpenError::Declined(Declined::NotOwner(version))) => Attempt::NotOwner(version),
                 Err(RelayOpenError::Declined(Declined::TooManySessions)) => {
-                    return Err(RoutingError::TooManySessions);
+                    Attempt::Done(Err(RoutingError::TooManySessions))
                 }
                 Err(RelayOpenError::Declined(Declined::Unavailable(why))) => {
-                    return Err(RoutingError::Unavailable(format!("node {node}: {why}")));
+                    Attempt::Done(Err(RoutingError::Unavailable(format!("node {node}: {why}"))))
                 }
                 Err(RelayOpenError::Refused(why)) => {
                     tracing::error!(node, "the owning node refused a proxied session: {why}");
-                    return Err(RoutingError::Unavailable(why));
+                    Attempt::Done(Err(RoutingError::Unavailable(why)))
                 }
                 Err(RelayOpenError::Unreachable(why)) => {
                     tracing::warn!(node, "a session's owner cannot be reached; will retry: {why}");
-                    self.count_retry("unreachable");
-                    if !self.wait_to_retry(until).await {
-                        return Err(RoutingError::Unavailable(format!(
-                            "node {node} cannot be reached: {why}"
-                        )));
-                    }
+                    Attempt::Unreachable(why)
                 }
             }
-        }
-    }
-
-    /// Waits until another attempt can succeed. Returns false if the request is to be given up.
-    pub async fn wait_after_refusal(
-        &self,
-        account: AccountId,
-        refusal: Refusal,
-        refusals: &mut Refusals,
-        until: Instant,
-    ) -> bool {
-        self.count_retry("not_owner");
-        refusals.record(refusal, self.current_version());
-        if !refusals.allow_retry() || time::now() >= until {
-            return false;
-        }
-
-        self.catch_up(refusal.version).await;
-        // The local map still names the same node, so an immediate retry would fail again.
-        if self.owners.owner(account) == OwnerNode::Node(refusal.node) {
-            self.wait_to_retry(until).await;
-        }
-        true
+        })
     }
 
     /// Waits, with a timeout, until this node has applied the ownership `version` that another node reported.
@@ -384,17 +330,8 @@ impl Router {
         let _ = tokio::time::timeout(CATCH_UP_WAIT, learnt).await;
     }
 
-    /// Waits for the retry delay or an ownership change. Returns false once `until` has passed or the router
-    /// is closed.
-    pub async fn wait_to_retry(&self, until: Instant) -> bool {
-        let mut version = self.owners.version();
-        version.borrow_and_update();
-        let heard = self.wait(&mut version, until.min(time::now() + RETRY_DELAY)).await;
-        heard || (!*self.closed.borrow() && time::now() < until)
-    }
-
     /// Waits for an ownership change. Returns false on timeout or if no more updates will arrive.
-    async fn wait(&self, version: &mut watch::Receiver<u64>, until: Instant) -> bool {
+    pub(super) async fn wait(&self, version: &mut watch::Receiver<u64>, until: Instant) -> bool {
         let mut closed = self.closed.subscribe();
         tokio::select! {
             news = tokio::time::timeout_at(until.into(), version.changed()) => matches!(news, Ok(Ok(()))),
@@ -402,7 +339,7 @@ impl Router {
         }
     }
 
-    pub fn count_retry(&self, kind: &'static str) {
+    pub(super) fn count_retry(&self, kind: &'static str) {
         self.metrics.router_retries.get_or_create(&ByKind { kind }).inc();
     }
 }
@@ -445,7 +382,7 @@ pub fn unknown_node(node: u8) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use parking_lot::Mutex;
 
     use std::collections::BTreeMap;
@@ -453,10 +390,10 @@ mod tests {
     use super::*;
 
     /// Ownership set by the test. Unlisted accounts are local.
-    struct FakeOwnership {
+    pub(crate) struct FakeOwnership {
         owners: Mutex<BTreeMap<AccountId, OwnerNode>>,
         version: watch::Sender<u64>,
-        wanted: Mutex<Vec<AccountId>>,
+        pub(crate) wanted: Mutex<Vec<AccountId>>,
     }
 
     impl Default for FakeOwnership {
@@ -466,7 +403,7 @@ mod tests {
     }
 
     impl FakeOwnership {
-        fn set(&self, account: AccountId, owner: OwnerNode) {
+        pub(crate) fn set(&self, account: AccountId, owner: OwnerNode) {
             self.owners.lock().insert(account, owner);
             self.version.send_modify(|version| *version += 1);
         }
@@ -486,48 +423,8 @@ mod tests {
         }
     }
 
-    fn account(user: &str) -> AccountId {
+    pub(crate) fn account(user: &str) -> AccountId {
         AccountId::derive("test", user, 0)
-    }
-
-    #[tokio::test]
-    async fn closing_the_router_ends_waits_for_an_owner() {
-        let owners = Arc::new(FakeOwnership::default());
-        let router = Router::new(owners.clone(), None, Metrics::new());
-        let ada = account("ada");
-        owners.set(ada, OwnerNode::Unowned);
-        let later = time::now() + Duration::from_secs(600);
-        let (route, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
-            tokio::task::yield_now().await;
-            router.close();
-        });
-        assert!(matches!(route, Err(RoutingError::Unavailable(_))));
-        assert!(!router.wait_to_retry(later).await);
-        owners.set(ada, OwnerNode::Node(2));
-        assert_eq!(
-            router.wait_for_owner(ada, later).await,
-            Ok(AccountRoute::Node(2)),
-            "what is known is known"
-        );
-        assert!(time::now() < later - Duration::from_secs(500));
-    }
-
-    #[tokio::test]
-    async fn waiting_for_an_owner_ends_at_a_grant_or_the_deadline() {
-        let owners = Arc::new(FakeOwnership::default());
-        let router = Router::new(owners.clone(), None, Metrics::new());
-        let ada = account("ada");
-        owners.set(ada, OwnerNode::Unowned);
-        let soon = time::now() + Duration::from_millis(50);
-        assert!(router.wait_for_owner(ada, soon).await.is_err());
-        assert_eq!(*owners.wanted.lock(), [ada]);
-        let later = time::now() + Duration::from_secs(10);
-        let (route, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            owners.set(ada, OwnerNode::Node(3));
-        });
-        assert_eq!(route, Ok(AccountRoute::Node(3)));
-        assert_eq!(router.wait_for_owner(account("grace"), soon).await, Ok(AccountRoute::Local));
     }
 
     #[tokio::test]

@@ -4,21 +4,19 @@
 //! - Another node runs an operation only after it has confirmed that it owns the account.
 //! - A declined operation has not started or consumed input, so it can be retried on the current owner.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use auth::UserRecord;
 use futures::future::BoxFuture;
-use model::ownership::OwnerNode;
 use model::user::account_id;
 use rpc::admin::{self, Call, CommandForwardError, Declined, ForwardContext};
 use serde::de::DeserializeOwned;
 
 use super::users::TargetUser;
 use super::{AccountOperation, AdminContext, AdminError, SiteOperation, wire};
-use crate::cluster::refusals::{Refusal, Refusals};
-use crate::cluster::router::{ADMIT_WAIT, AccountRoute, unknown_node};
+use crate::cluster::at_owner::{AccountRoute, Attempt};
+use crate::cluster::router::{ADMIT_WAIT, Router, unknown_node};
 use crate::context::NodeContext;
-use crate::time;
 
 /// How long a command waits for the account to have a reachable owner. This covers failover from a dead node.
 const OWNER_WAIT: Duration = Duration::from_secs(15);
@@ -153,9 +151,7 @@ fn ask<'a>(running: &'a NodeContext, node: u8, call: &'a Call) -> BoxFuture<'a, 
 
 /// Waits for the end of a handover of the account, during which it cannot be opened.
 pub async fn is_local(running: &NodeContext, record: &UserRecord) -> bool {
-    let account = account_id(&record.account);
-    running.services.departures.wait_for_handover(account.bucket()).await;
-    running.services.router.owner(account) == OwnerNode::Local
+    running.services.router.is_local_after_handover(account_id(&record.account)).await
 }
 
 /// Where a command was admitted.
@@ -172,51 +168,27 @@ pub fn begin<'a>(
     call: &'a Call,
 ) -> BoxFuture<'a, Result<CommandPlacement, AdminError>> {
     Box::pin(async move {
-        if is_local(running, record).await {
-            return Ok(CommandPlacement::Local);
-        }
-
         let router = &running.services.router;
-        let account = account_id(&record.account);
-        let user = record.user.as_str();
-        let until: Instant = time::now() + OWNER_WAIT;
-        let mut refusals = Refusals::default();
-
-        loop {
-            let route = router.wait_for_owner(account, until).await;
-            let node = match route.map_err(|why| AdminError::try_again(format!("{user}: {why}")))? {
-                AccountRoute::Local => return Ok(CommandPlacement::Local),
-                AccountRoute::Node(node) => node,
-            };
-            let started = match router.channel(node) {
-                Some(channel) => admin::begin(channel, call, ADMIT_WAIT).await,
-                None => Err(CommandForwardError::Unreachable(unknown_node(node))),
-            };
-
-            let failed = |why: &dyn std::fmt::Display| {
-                AdminError::try_again(format!("{user}: node {node} owns this account, but {why}"))
-            };
-            match started {
-                Ok(started) => return Ok(CommandPlacement::At(node, Box::new(started))),
-                Err(CommandForwardError::Declined(Declined::NotOwner(version))) => {
-                    if !router
-                        .wait_after_refusal(account, Refusal { node, version }, &mut refusals, until)
-                        .await
-                    {
-                        return Err(failed(&"denies ownership"));
-                    }
-                }
-                Err(CommandForwardError::Declined(Declined::Unavailable(why))) => {
-                    return Err(AdminError::try_again(format!("node {node}: {why}")));
-                }
-                Err(error @ CommandForwardError::Refused(_)) => return Err(failed(&error)),
-                Err(error @ CommandForwardError::Unreachable(_)) => {
-                    router.count_retry("unreachable");
-                    if !router.wait_to_retry(until).await {
-                        return Err(failed(&error));
-                    }
-                }
-            }
-        }
+        let attempt = |route| admit(router, route, call);
+        let admitted = router.at_owner(account_id(&record.account), OWNER_WAIT, attempt).await;
+        admitted.map_err(|why| AdminError::try_again(format!("{}: {why}", record.user)))?
     })
+}
+
+async fn admit(
+    router: &Router,
+    route: AccountRoute,
+    call: &Call,
+) -> Attempt<Result<CommandPlacement, AdminError>> {
+    let AccountRoute::Node(node) = route else { return Attempt::Done(Ok(CommandPlacement::Local)) };
+    let Some(channel) = router.channel(node) else { return Attempt::Unreachable(unknown_node(node)) };
+
+    let refused = |why: String| Attempt::Done(Err(AdminError::try_again(format!("node {node}: {why}"))));
+    match admin::begin(channel, call, ADMIT_WAIT).await {
+        Ok(started) => Attempt::Done(Ok(CommandPlacement::At(node, Box::new(started)))),
+        Err(CommandForwardError::Declined(Declined::NotOwner(version))) => Attempt::NotOwner(version),
+        Err(CommandForwardError::Declined(Declined::Unavailable(why))) => refused(why),
+        Err(error @ CommandForwardError::Refused(_)) => refused(error.to_string()),
+        Err(CommandForwardError::Unreachable(why)) => Attempt::Unreachable(why),
+    }
 }

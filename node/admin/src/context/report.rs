@@ -240,7 +240,7 @@ impl NodeContext {
         let mut troubled = registry.stuck_accounts();
         for account in registry.watched() {
             if let Some(why) = account.trouble()
-                && !self.services.is_moving_or_remote(account.id)
+                && !self.services.router.is_moving_or_remote(account.id)
                 && !self.is_abandoned(&account).await
             {
                 troubled.push((account.user.clone(), why));

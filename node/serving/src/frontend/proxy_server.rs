@@ -134,7 +134,7 @@ impl ProxyServer {
                 services.open_for(&record, &open.login).await.map_err(|failed| match failed {
                     LoginFailed::TooManySessions => Declined::TooManySessions,
                     // A handover has just started.
-                    LoginFailed::Unavailable(_) if services.is_moving_or_remote(id) => {
+                    LoginFailed::Unavailable(_) if services.router.is_moving_or_remote(id) => {
                         Declined::NotOwner(services.router.current_version())
                     }
                     LoginFailed::Unavailable(why) => Declined::Unavailable(why),

@@ -72,14 +72,14 @@ impl Services {
     async fn transfer_idle(&self, buckets: &[u16], to: NodeId) -> Result<usize, HandoverError> {
         // Block new requests first. One that already passed that check is either visible in the registry or
         // refused by it.
-        let begun = self.departures.begin_unused(buckets);
+        let begun = self.router.departures.begin_unused(buckets);
         let held = self.registry.block_unused(&begun);
         let requested = self.router.transfer_buckets(held.iter().copied().collect(), to).await;
         if let Ok(left) = &requested {
             self.wait_for_transfer(left).await;
         }
         self.registry.unblock(&held);
-        self.departures.end_unused(&begun);
+        self.router.departures.end_unused(&begun);
         Ok(requested?.len())
     }
 

@@ -48,12 +48,12 @@ pub const SHUTDOWN_HANDOVER_WAIT: Duration = Duration::from_secs(8);
 /// Starts the handovers requested in the bucket map, until shutdown.
 pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     let mut version = services.router.version();
-    let mut freed = services.departures.moving.subscribe();
+    let mut freed = services.router.departures.moving.subscribe();
     loop {
         version.borrow_and_update();
         freed.borrow_and_update();
         for (bucket, to) in services.router.pending_handovers() {
-            if services.departures.begin(bucket) {
+            if services.router.departures.begin(bucket) {
                 tokio::spawn(hand_over_bucket(Arc::clone(&services), bucket, to));
             }
         }
@@ -92,7 +92,7 @@ async fn hand_over_bucket(services: Arc<Services>, bucket: u16, to: u8) {
             sender.send_replace(Some(HandoverOutcome::Cancelled));
         }
     }
-    services.departures.end(bucket);
+    services.router.departures.end(bucket);
 }
 
 fn millis(started: Instant) -> u64 {
@@ -128,7 +128,7 @@ impl Services {
     /// buckets that remain. Takes at most [`SHUTDOWN_HANDOVER_WAIT`].
     pub async fn hand_over_all(self: &Arc<Self>) -> usize {
         let buckets: Vec<u16> = self.registry.buckets().into_iter().collect();
-        self.departures.all.send_replace(true);
+        self.router.departures.all.send_replace(true);
         if self.router.handover_targets().is_empty() {
             return 0;
         }
@@ -142,7 +142,7 @@ impl Services {
     /// Returns a notice for a session that attaches during or after a handover. The handover does not wait
     /// for this session, but the session follows the account.
     pub fn late_handover_notice(self: &Arc<Self>, account: &Arc<Account>) -> Option<HandoverNotice> {
-        if !self.is_moving_or_remote(account.id) && !account.has_moved() {
+        if !self.router.is_moving_or_remote(account.id) && !account.has_moved() {
             return None;
         }
 
@@ -150,7 +150,7 @@ impl Services {
         let services = Arc::clone(self);
         let account = Arc::clone(account);
         tokio::spawn(async move {
-            services.departures.wait_for_handover(account.id.bucket()).await;
+            services.router.departures.wait_for_handover(account.id.bucket()).await;
             // The account may have moved away and returned as a new instance.
             let left = account.has_moved() || services.router.owner(account.id) != OwnerNode::Local;
             // The session may have ended.
@@ -163,10 +163,10 @@ impl Services {
     /// node first hands the account over, so that the request goes to the new owner.
     pub async fn wait_for_handover(&self, account: AccountId) {
         let bucket = account.bucket();
-        if *self.departures.all.borrow() && self.router.owner(account) == OwnerNode::Local {
+        if *self.router.departures.all.borrow() && self.router.owner(account) == OwnerNode::Local {
             self.request_handover(bucket).await;
         }
-        self.departures.wait_for_handover(bucket).await;
+        self.router.departures.wait_for_handover(bucket).await;
     }
 
     /// Requests the handover of a local bucket to another node and waits for it, with a timeout.

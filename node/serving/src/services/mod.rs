@@ -18,8 +18,6 @@ use auth::{Authenticator, UserRecord};
 use catalog::Generation;
 use codec::imap::MailboxNaming;
 use futures::future::BoxFuture;
-use model::AccountId;
-use model::ownership::OwnerNode;
 use model::user::account_id;
 use replication::standby::Standby;
 use rpc::relay::RelayOpen;
@@ -36,7 +34,6 @@ use crate::accounts::homes::Homes;
 use crate::accounts::homes::directory::AccountDirectory;
 use crate::accounts::quota::Quotas;
 use crate::accounts::{Account, Registry};
-use crate::cluster::departures::Departures;
 use crate::cluster::router::Router;
 use crate::cluster::sessions::SessionTable;
 use crate::delivery::Filter;
@@ -75,8 +72,6 @@ pub struct Services {
     pub last_login: Option<LastLogin>,
     pub metrics: Arc<Metrics>,
     pub router: Router,
-    /// Buckets that are being handed over to other nodes.
-    pub departures: Departures,
     pub standby: Arc<Standby>,
     /// Entry point for shared-mailbox sessions whose target account is on this node.
     pub local_shared: LocalSharedQueue,
@@ -223,11 +218,6 @@ impl Services {
             }
             Ok(account)
         })
-    }
-
-    /// Whether the account is being handed over or is not owned by this node.
-    pub fn is_moving_or_remote(&self, account: AccountId) -> bool {
-        self.departures.is_leaving(account.bucket()) || self.router.owner(account) != OwnerNode::Local
     }
 
     /// Opens a user's account for a session or a delivery.

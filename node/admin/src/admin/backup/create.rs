@@ -249,7 +249,7 @@ pub(super) async fn attempt(
     let services = &context.running.services;
     let entry = services.directory.catalog.read().entry(&user.account);
     let id = entry.record.id();
-    if services.is_moving_or_remote(id) {
+    if services.router.is_moving_or_remote(id) {
         return Ok(Attempt::Postponed(AdminError::try_again(AccountError::Moved)));
     }
     if !context.has_account(user).await? {
@@ -271,7 +271,7 @@ pub(super) async fn attempt(
         }
         Err(error) => {
             let has_changed = services.directory.catalog.read().entry(&user.account).record != entry.record;
-            if has_changed || services.is_moving_or_remote(id) || is_passing(&error) {
+            if has_changed || services.router.is_moving_or_remote(id) || is_passing(&error) {
                 return Ok(Attempt::Postponed(error.into()));
             }
             Err(error.into())

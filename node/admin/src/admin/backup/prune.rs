@@ -108,7 +108,7 @@ impl SiteOperation for PruneShare {
 
         let total = accounts.len() as u64;
         let results = futures::stream::iter(accounts).map(|account| async move {
-            if services.is_moving_or_remote(account.id) {
+            if services.router.is_moving_or_remote(account.id) {
                 return (account, Ok(None));
             }
             let pruned = services.prune_backups(repository, account, keep(context)).await;

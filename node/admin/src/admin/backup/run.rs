@@ -95,7 +95,7 @@ impl NodeRun<'_> {
                 match self.context.existing(id) {
                     Some(entry)
                         if self.known.has_row(AccountKey::of(&entry))
-                            && !services.is_moving_or_remote(id) =>
+                            && !services.router.is_moving_or_remote(id) =>
                     {
                         saved.push((listed.clone(), entry));
                     }

@@ -589,7 +589,7 @@ impl Backend {
 
         let account = account_id(&record.account);
         if services.router.owner(account) == OwnerNode::Local
-            && !services.departures.is_leaving(account.bucket())
+            && !services.router.departures.is_leaving(account.bucket())
         {
             let session = self.session.clone();
             let urgency = urgency_of(self.recipients.len());

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use auth::{LoginContext, LoginOutcome, LoginVerdict, UserRecord};
+use model::AccountId;
 use model::user::account_id;
 use rpc::relay::{Login, RelayOpen};
 use session::export::SessionExport;
@@ -11,13 +12,13 @@ use session::{LoginFailed, RecipientRefused};
 
 use super::{LocatedAccount, OpenedAtOwner, ProxyUpstream};
 use crate::accounts::Account;
-use crate::cluster::router::{AccountRoute, OWNER_WAIT, Proxied, RoutingError};
+use crate::cluster::at_owner::{AccountRoute, Attempt, NoOwner};
+use crate::cluster::router::{OWNER_WAIT, RoutingError};
 use crate::frontend::resume::protocol_name;
 use crate::frontend::shared_mailbox::groups_of;
 use crate::services::Services;
 use crate::telemetry::activity::{Activity, ActivityKind};
 use crate::telemetry::metrics::ByResult;
-use crate::time;
 
 impl Services {
     /// Looks up the user for an address, first as given and then without the detail after the delimiter.
@@ -102,21 +103,29 @@ impl Services {
         record: &UserRecord,
         protocol: &'static str,
     ) -> Result<LocatedAccount, LoginFailed> {
-        let until = time::now() + OWNER_WAIT;
         let id = account_id(&record.account);
-        loop {
-            self.departures.wait_for_handover(id.bucket()).await;
-            match self.router.wait_for_owner(id, until).await.map_err(login_error)? {
-                AccountRoute::Node(_) => {
-                    return Ok(LocatedAccount::Remote(record.user.as_str().to_owned()));
+        let attempt = |route| async move {
+            match route {
+                AccountRoute::Node(_) => Attempt::Done(Ok(LocatedAccount::Remote(record.user.to_string()))),
+                AccountRoute::Local => {
+                    let opened = self.open_here(record, protocol).await;
+                    self.unless_moving(id, opened.map(|(account, user)| LocatedAccount::Local(account, user)))
                 }
-                AccountRoute::Local => match self.open_here(record, protocol).await {
-                    Ok((account, user)) => return Ok(LocatedAccount::Local(account, user)),
-                    // A handover has just started, so retry.
-                    Err(_) if self.is_moving_or_remote(id) && time::now() < until => {}
-                    Err(failed) => return Err(failed),
-                },
             }
+        };
+        self.router.at_owner(id, OWNER_WAIT, attempt).await.map_err(no_owner)?
+    }
+
+    /// An account cannot be opened if its handover has just started.
+    fn unless_moving<T>(
+        &self,
+        id: AccountId,
+        opened: Result<T, LoginFailed>,
+    ) -> Attempt<Result<T, LoginFailed>> {
+        if opened.is_err() && self.router.is_moving_or_remote(id) {
+            Attempt::Moved
+        } else {
+            Attempt::Done(opened)
         }
     }
 
@@ -133,25 +142,30 @@ impl Services {
             Err(error) => return unavailable(error.to_string()),
         };
 
+        let id = account_id(&record.account);
+        let attempt = |route| self.open_at(route, &record, &open);
+        self.router.at_owner(id, OWNER_WAIT, attempt).await.map_err(no_owner)?
+    }
+
+    async fn open_at(
+        &self,
+        route: AccountRoute,
+        record: &UserRecord,
+        open: &RelayOpen,
+    ) -> Attempt<Result<OpenedAtOwner, LoginFailed>> {
         let account = account_id(&record.account);
-        let until = time::now() + OWNER_WAIT;
-        loop {
-            self.departures.wait_for_handover(account.bucket()).await;
-            match self.router.proxy(account, &open).await.map_err(login_error)? {
-                Proxied::To(node, pipe) => {
-                    let user = open.user.clone();
-                    let generation = self.generation_of(account);
-                    let upstream = ProxyUpstream { account, generation, user, node, pipe };
-                    return Ok(OpenedAtOwner::Proxied(Box::new(upstream)));
-                }
-                Proxied::Local => match self.open_for(&record, &open.login).await {
-                    Ok((account, user)) => return Ok(OpenedAtOwner::Local(account, user)),
-                    // A handover has just started, so retry.
-                    Err(_) if self.is_moving_or_remote(account) && time::now() < until => {}
-                    Err(failed) => return Err(failed),
-                },
-            }
-        }
+        let AccountRoute::Node(node) = route else {
+            let opened = self.open_for(record, &open.login).await;
+            return self
+                .unless_moving(account, opened.map(|(account, user)| OpenedAtOwner::Local(account, user)));
+        };
+
+        self.router.proxy(node, open).await.map(|admitted| {
+            let pipe = admitted.map_err(login_error)?;
+            let generation = self.generation_of(account);
+            let upstream = ProxyUpstream { account, generation, user: open.user.clone(), node, pipe };
+            Ok(OpenedAtOwner::Proxied(Box::new(upstream)))
+        })
     }
 
     /// Like [`Self::open_here`], but a shared-mailbox session is exempt from the owner's session limit. The
@@ -224,6 +238,10 @@ fn record_refused_login(user: &str, service: &str, remote: IpAddr, failed: &Logi
         ..Activity::new(ActivityKind::LoginRefused, user)
     };
     activity.record();
+}
+
+fn no_owner(why: NoOwner) -> LoginFailed {
+    LoginFailed::Unavailable(why.to_string())
 }
 
 fn login_error(failed: RoutingError) -> LoginFailed {

@@ -57,7 +57,8 @@ impl OpenAccount {
     ) -> jmap::Result<Self> {
         let services = &service.services;
         let id = model::user::account_id(&record.account);
-        let failed = |why: String| if services.is_moving_or_remote(id) { moved() } else { unavailable(why) };
+        let failed =
+            |why: String| if services.router.is_moving_or_remote(id) { moved() } else { unavailable(why) };
         let account = services.open(record).await.map_err(|error| failed(error.to_string()))?;
         if let Some(visitor) = visitor {
             account.refresh_users().await.map_err(|error| failed(error.to_string()))?;
@@ -74,7 +75,9 @@ impl OpenAccount {
 
     pub(super) fn may_serve(&self) -> bool {
         let account = &self.account;
-        account.may_serve() && !account.is_retired() && !self.service.services.is_moving_or_remote(account.id)
+        account.may_serve()
+            && !account.is_retired()
+            && !self.service.services.router.is_moving_or_remote(account.id)
     }
 
     /// The account's states now and after each commit, for as long as this node owns it.

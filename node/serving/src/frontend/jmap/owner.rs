@@ -24,9 +24,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::JmapService;
 use super::effort::Effort;
 use super::host::OpenAccount;
-use crate::cluster::router::{OWNER_WAIT, Proxied, RoutingError};
+use crate::cluster::at_owner::{AccountRoute, Attempt};
+use crate::cluster::router::OWNER_WAIT;
 use crate::frontend::connection::stopped;
-use crate::time;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Operation {
@@ -115,23 +115,30 @@ impl JmapService {
             known: 0,
         };
 
-        let until = time::now() + OWNER_WAIT;
-        loop {
-            services.departures.wait_for_handover(id.bucket()).await;
-            let outcome = match services.router.proxy(id, &open).await {
-                Ok(Proxied::Local) => self.perform(record, remote, operation.clone()).await,
-                Ok(Proxied::To(_, pipe)) => forward(pipe, &operation).await,
-                Err(RoutingError::TooManySessions) => Err(unavailable("too many sessions")),
-                Err(RoutingError::Unavailable(why)) => Err(unavailable(why)),
-            };
-            let has_moved = outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::Moved);
-            if !has_moved {
-                return outcome;
-            }
-            if !services.router.wait_to_retry(until).await {
-                return Err(unavailable("the account has no owner that serves it"));
-            }
-        }
+        let attempt = |route| self.attempt(route, record, &open, &operation);
+        services.router.at_owner(id, OWNER_WAIT, attempt).await.map_err(unavailable)?
+    }
+
+    async fn attempt(
+        self: &Arc<Self>,
+        route: AccountRoute,
+        record: &UserRecord,
+        open: &RelayOpen,
+        operation: &Operation,
+    ) -> Attempt<jmap::Result<Outcome>> {
+        let outcome = match route {
+            AccountRoute::Local => self.perform(record, open.remote, operation.clone()).await,
+            AccountRoute::Node(node) => match self.services.router.proxy(node, open).await {
+                Attempt::Done(Ok(pipe)) => forward(pipe, operation).await,
+                Attempt::Done(Err(refusal)) => Err(unavailable(refusal)),
+                Attempt::Moved => return Attempt::Moved,
+                Attempt::NotOwner(version) => return Attempt::NotOwner(version),
+                Attempt::Unreachable(why) => return Attempt::Unreachable(why),
+            },
+        };
+
+        let has_moved = outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::Moved);
+        if has_moved { Attempt::Moved } else { Attempt::Done(outcome) }
     }
 
     async fn perform(

@@ -41,7 +41,7 @@ impl Services {
         if account.is_retired() {
             // A deletion or rename has closed it, and holds this lock until the handle has left the registry.
             let is_over = tokio::time::timeout(CHANGE_WAIT, self.registry.changing.lock()).await.is_ok();
-            return is_over && !self.is_moving_or_remote(account.id);
+            return is_over && !self.router.is_moving_or_remote(account.id);
         }
 
         match self.move_to_next_user(account).await {

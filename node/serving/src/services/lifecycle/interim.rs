@@ -129,7 +129,7 @@ impl Services {
         let marked: Vec<_> = self.directory.catalog.read().interim().collect();
         let mut outcome = Ok(());
         for entry in marked {
-            if !self.is_moving_or_remote(entry.record.id())
+            if !self.router.is_moving_or_remote(entry.record.id())
                 && self.take_poll(&entry.record)
                 && !self.is_awaiting_mail(&entry).await
             {

@@ -63,7 +63,7 @@ pub(super) async fn run(services: &Services) {
         for entry in round {
             if services.standby.reason().is_none()
                 && !entry.is_deletion_pending()
-                && !services.is_moving_or_remote(entry.record.id())
+                && !services.router.is_moving_or_remote(entry.record.id())
                 && let Err(error) = services.review(&entry, &mut missing_since).await
             {
                 tracing::debug!(user = entry.user().as_str(), %error, "cannot check whether an account is due for deletion");

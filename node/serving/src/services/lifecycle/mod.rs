@@ -144,8 +144,9 @@ impl Services {
             user.account != user.user && self.directory.default_home(&user.account) == Some(home);
         let awaited = self.directory.default_home(&user.user).filter(|_| is_interim);
         others.extend(awaited.iter().flat_map(|home| self.directory.in_home(home)));
-        others
-            .retain(|other| other.record.key != user.account && !self.is_moving_or_remote(other.record.id()));
+        others.retain(|other| {
+            other.record.key != user.account && !self.router.is_moving_or_remote(other.record.id())
+        });
         for other in &others {
             self.settle(&other.record.key).await?;
         }
@@ -170,7 +171,7 @@ impl Services {
             let table = self.directory.catalog.read();
             table.pending().iter().filter_map(|id| table.get(*id)).collect()
         };
-        pending.retain(|entry| !self.is_moving_or_remote(entry.record.id()));
+        pending.retain(|entry| !self.router.is_moving_or_remote(entry.record.id()));
         // A deletion can free the home that a renamed account moves to.
         pending.sort_by_key(|entry| !entry.is_deletion_pending());
 

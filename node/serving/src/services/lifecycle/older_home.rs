@@ -103,7 +103,7 @@ impl Services {
         let entries: Vec<_> = self.directory.catalog.read().accounts_after("").collect();
         for entry in entries {
             if entry.stored().is_some()
-                && !self.is_moving_or_remote(entry.record.id())
+                && !self.router.is_moving_or_remote(entry.record.id())
                 && let Ok(user) = self.user_of(&entry).await
                 && let Ok(account) = self.unopened(&user).await
                 && self.has_generation(&user, entry.applied)

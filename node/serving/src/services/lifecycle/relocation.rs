@@ -103,7 +103,7 @@ impl Services {
         let id = account_id(key);
         let until = time::now() + MERGE_WAIT;
         while self.is_leaving(key) && time::now() < until {
-            if !self.is_moving_or_remote(id) {
+            if !self.router.is_moving_or_remote(id) {
                 self.settle(key).await?;
             }
             if self.is_leaving(key) {

@@ -66,7 +66,7 @@ impl Services {
             let naming = self.directory.catalog.read().entry(key).record.namings.pop_last();
             if let Some(NamingCause::Renamed { replaces, .. }) = naming.map(|naming| naming.cause)
                 && self.directory.catalog.read().is_stored(account_id(&replaces.key))
-                && !self.is_moving_or_remote(account_id(&replaces.key))
+                && !self.router.is_moving_or_remote(account_id(&replaces.key))
             {
                 self.resolve_name_conflicts().await?;
                 self.settle(&replaces.key).await?;
@@ -97,10 +97,12 @@ impl Services {
         let conflicts = self.directory.catalog.read().name_conflicts();
         for conflict in conflicts {
             match conflict {
-                NameConflict::Merge { from, into } if !self.is_moving_or_remote(account_id(&from.key)) => {
+                NameConflict::Merge { from, into }
+                    if !self.router.is_moving_or_remote(account_id(&from.key)) =>
+                {
                     self.record_merge(&from, into, None).await?;
                 }
-                NameConflict::Displace(record) if !self.is_moving_or_remote(record.id()) => {
+                NameConflict::Displace(record) if !self.router.is_moving_or_remote(record.id()) => {
                     tracing::error!(
                         user = record.name().as_str(),
                         "two sites gave one name to different accounts; this one is kept under a new name"

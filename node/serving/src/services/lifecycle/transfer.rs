@@ -112,7 +112,7 @@ impl Services {
         if self.router.owner(id) == OwnerNode::Unowned {
             self.router.request_ownership(id);
         }
-        if self.is_moving_or_remote(id) || self.awaits_adoption(&into) {
+        if self.router.is_moving_or_remote(id) || self.awaits_adoption(&into) {
             return Ok(());
         }
 

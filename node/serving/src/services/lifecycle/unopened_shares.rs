@@ -44,7 +44,7 @@ pub(super) async fn run(services: &Services) {
             tokio::task::coop::consume_budget().await;
             let id = account_id(&listed.account);
             let is_known = examined.contains(&id) || services.directory.catalog.read().get(id).is_some();
-            if is_known || services.is_moving_or_remote(id) {
+            if is_known || services.router.is_moving_or_remote(id) {
                 continue;
             }
             match Urgency::Bulk.scope(services.adopt_if_sharing(&listed)).await {

@@ -26,6 +26,7 @@ use crate::admin::{AdminContext, SiteOperation as _};
 use crate::cluster::at_owner::AccountRoute;
 use crate::context::NodeContext;
 use crate::pool::Urgency;
+use crate::services::Purpose;
 use crate::volume::io_pool::{IoClass, Whose};
 
 /// A survey is spread over several threads, because each waits for the file server most of the time.
@@ -64,8 +65,8 @@ impl Host for NodeContext {
     }
 
     async fn open(&self, user: &UserRecord, of: Generation) -> Result<Option<Arc<dyn Replica>>, HostError> {
-        match Urgency::Bulk.scope(self.services.open_generation(user, of)).await {
-            Err(AccountError::Deleted) if !self.services.has_generation(user, of) => Ok(None),
+        match Urgency::Bulk.scope(self.services.open(user, Purpose::Generation(of))).await {
+            Err(AccountError::Deleted) if !self.services.lifecycle.has_generation(user, of) => Ok(None),
             opened => Ok(Some(opened?)),
         }
     }
@@ -149,12 +150,12 @@ impl SiteCatalog for NodeContext {
     }
 
     async fn refresh_catalog(&self) -> Result<(), HostError> {
-        Ok(self.services.refresh_catalog().await?)
+        Ok(self.services.lifecycle.refresh_catalog().await?)
     }
 
     async fn commit(&self, records: Vec<AccountRecord>) -> Result<(), HostError> {
         let entries: Vec<Entry> = records.into_iter().map(Entry::from).collect();
-        match self.services.commit(entries.clone()).await {
+        match self.services.lifecycle.commit(entries.clone()).await {
             Err(AccountError::Fs(error)) if error.is_unwritable() => {}
             committed => return Ok(committed?),
         }
@@ -166,15 +167,15 @@ impl SiteCatalog for NodeContext {
     }
 
     async fn settle(&self, key: &UserName) -> Result<(), HostError> {
-        Ok(self.services.settle_rename(key).await?)
+        Ok(self.services.lifecycle.settle_rename(key).await?)
     }
 
     async fn user_of(&self, entry: &Entry) -> Result<UserRecord, HostError> {
-        Ok(self.services.user_of(entry).await?)
+        Ok(self.services.lifecycle.user_of(entry).await?)
     }
 
     async fn join_aliases(&self, theirs: &Entry, user: &UserRecord) -> Result<(), HostError> {
-        Ok(self.services.join_aliases(theirs, user).await?)
+        Ok(self.services.lifecycle.join_aliases(theirs, user).await?)
     }
 }
 

@@ -30,7 +30,7 @@ use crate::cluster::at_owner::{AccountRoute, Attempt};
 use crate::cluster::router::{OWNER_WAIT, Router, unknown_node};
 use crate::delivery::{DeliveryError, DeliveryReport, Filter};
 use crate::pool::Urgency;
-use crate::services::Services;
+use crate::services::{Purpose, Services};
 use crate::telemetry::metrics::{ByResult, Metrics};
 use crate::volume::io_pool::{IoClass, IoPool, Whose};
 
@@ -210,7 +210,7 @@ impl<'a> Deliverer<'a> {
         }
 
         self.shares.note_activity(id);
-        let opened = self.accounts.open(record).await;
+        let opened = self.accounts.open(record, Purpose::Client).await;
         let account = opened.map_err(|why| match self.router.is_moving_or_remote(id) {
             true => Refused::NotOwner,
             false => Refused::Unavailable(why.to_string()),

@@ -167,8 +167,8 @@ async fn matching(
     words: &[String],
 ) -> Result<SelectedUsers, AdminError> {
     let services = &context.running.services;
-    services.searched_homes().await;
-    services.refresh_catalog().await.map_err(AdminError::try_again)?;
+    services.lifecycle.searched_homes().await;
+    services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
 
     let Listing { users: all, failure } = context.listing("", None).await;
     let mut users = Vec::new();

@@ -39,6 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use parking_lot::RwLock;
 
 use config::Config;
 use locking::Locking;
@@ -86,6 +87,7 @@ use crate::roster::store::RosterStore;
 use crate::server::peer_listener::PeerHandlers;
 use crate::server::reconfigure::{follow_settings, reload};
 use crate::server::sockets::{Sockets, StdListener};
+use crate::services::lifecycle::Lifecycle;
 use crate::services::login_fields::LoginFields;
 use crate::services::private_index::PrivateIndexes;
 use crate::services::{LastLogin, LocalSharedQueue, Services};
@@ -107,8 +109,6 @@ use same_tree::TreeCheck;
 /// Interval between checks for accounts with background work.
 const TICK: Duration = Duration::from_secs(1);
 
-/// The adopted accounts that may wait for their subscriptions to be passed on.
-const ADOPTED_MAX: usize = 64;
 /// Time limit for a quota warning's program.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -378,26 +378,43 @@ impl ServiceParts {
         pool: &Arc<Pool>,
     ) -> Result<Services> {
         let Self { shared, spool, dicts, filter, router } = self;
+        let registry = Registry::new(shared, Arc::clone(pool));
+        let shared = registry.context();
+        let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
+        let sessions = Arc::<SessionTable>::default();
+        let backups = options::backup::backups(config, keys, spool.encoding())?;
+        let relay = options::sending::start_relay_of_clients(config, keys).map_err(Misconfigured::of)?;
+        let quotas = Arc::new(RwLock::new(options::quotas(config).map_err(Misconfigured::of)?));
+
+        let programs = LoginPrograms::new(&config.auth.post_login, config_file);
+        let login_fields = Arc::new(LoginFields::new(programs, homes.clone(), Arc::clone(&sessions)));
+        let lifecycle = Lifecycle::new(
+            Arc::clone(&registry),
+            homes.clone(),
+            Arc::clone(&spool),
+            Arc::clone(&sessions),
+            router.clone(),
+            Arc::clone(&login_fields),
+            Arc::clone(&quotas),
+        );
+
         Ok(Services {
             auth: Arc::clone(&shared.auth),
-            backups: options::backup::backups(config, keys, spool.encoding())?,
+            backups,
             standby: Arc::clone(&shared.standby),
             sharing: shared.sharing.clone(),
-            revocations: Arc::clone(&shared.revocations),
-            pushes: shared.pushes.clone().unwrap_or_default(),
-            relay: options::sending::start_relay_of_clients(config, keys).map_err(Misconfigured::of)?,
+            relay,
             spool,
             threads: Arc::clone(&shared.threads),
-            homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
+            homes,
             directory: Arc::clone(&shared.directory),
-            lifecycle: Default::default(),
-            sessions: Arc::new(SessionTable::default()),
+            lifecycle,
+            sessions,
             shares: crate::budgets::shares::Shares::new(&config.limits, shared.metrics.budget_waits.clone()),
-            adopted: Default::default(),
-            login_fields: LoginFields::new(LoginPrograms::new(&config.auth.post_login, config_file)),
+            login_fields,
             sessions_per_user_max: config.limits.connections_per_user as usize,
             recipient_delimiter: config.mail.recipient_delimiter.clone(),
-            quotas: options::quotas(config).map_err(Misconfigured::of)?.into(),
+            quotas,
             last_login: LastLogin::new(&config.auth, &dicts),
             dicts,
             filter,
@@ -407,7 +424,7 @@ impl ServiceParts {
             local_shared: LocalSharedQueue::default(),
             private_indexes: PrivateIndexes::new(&config.acl),
             names: protocols::names(config),
-            registry: Registry::new(shared, Arc::clone(pool)),
+            registry,
         })
     }
 }
@@ -558,8 +575,7 @@ fn listen(
     let receiving = Arc::new(new_proxy_server(config, &front, closing));
     tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.local_shared.open()));
     if config.acl.adopt_owners_subscriptions {
-        let (queue, adopted) = tokio::sync::mpsc::channel(ADOPTED_MAX);
-        running.services.adopted.get_or_init(|| queue);
+        let adopted = running.services.lifecycle.adopted_accounts();
         tokio::spawn(Arc::clone(&running.services).pass_on_subscriptions(adopted));
     }
     handlers.relay.open(receiving);
@@ -582,7 +598,7 @@ fn start_tasks(
 ) -> Result<()> {
     let config = &running.config;
     tokio::spawn(crate::services::lifecycle::run(
-        Arc::clone(&running.services),
+        running.services.lifecycle.clone(),
         running.locking.clone(),
         ended.clone(),
     ));

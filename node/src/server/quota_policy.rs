@@ -17,6 +17,7 @@ use crate::admin::quota::{GetQuota, RecalcQuota};
 use crate::context::NodeContext;
 use crate::frontend::sasl_service::next_line;
 use crate::frontend::stream::Stream;
+use crate::services::Purpose;
 
 pub(super) async fn serve_connection(stream: Stream, node: Arc<NodeContext>) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
@@ -102,7 +103,7 @@ async fn recount(node: &Arc<NodeContext>, record: &UserRecord) -> Result<QuotaAm
 
 async fn usage(node: &Arc<NodeContext>, record: &UserRecord) -> Result<(Arc<Quota>, QuotaAmount), String> {
     if !node.services.router.is_moving_or_remote(account_id(&record.account)) {
-        let account = node.services.open(record).await.map_err(|error| error.to_string())?;
+        let account = node.services.open(record, Purpose::Client).await.map_err(|error| error.to_string())?;
         let snapshot = account.snapshot().ok_or("the account was closed")?;
         return Ok((snapshot.quota.current(), snapshot.quota.current().used(&snapshot)));
     }

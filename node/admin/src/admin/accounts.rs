@@ -78,7 +78,7 @@ impl ListAccounts {
 
         // This costs a request for each file of the catalog, so further pages do without.
         if after.is_empty() && context.running.balances {
-            context.running.services.refresh_catalog().await.map_err(AdminError::try_again)?;
+            context.running.services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
         }
 
         let mut entries = Vec::new();

@@ -16,6 +16,7 @@ use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::accounts::error::AccountError;
 use crate::accounts::removal::proof::HomeSource;
 use crate::accounts::removal::{DeletionOrder, DeletionScope, RemovalOutcome, Removed};
+use crate::services::Purpose;
 use crate::services::lifecycle::AccountAdminError;
 use crate::services::lifecycle::interim::is_recent;
 use crate::services::lifecycle::transit::InTransit;
@@ -61,19 +62,19 @@ impl AccountOperation for DeleteAccount {
         let services = &context.running.services;
         let record = &user.record;
         let failed = |error| failure(record, error);
-        services.refresh_catalog().await.map_err(failed)?;
+        services.lifecycle.refresh_catalog().await.map_err(failed)?;
 
         let entry = services.directory.catalog.read().entry(&record.account);
         check_name(context, user, &entry).await?;
         if !self.now {
-            services.review_interim(&entry.record).await.map_err(AdminError::try_again)?;
+            services.lifecycle.review_interim(&entry.record).await.map_err(AdminError::try_again)?;
             check_no_interim_mail(context, record).await?;
         }
 
         let before = services.directory.catalog.read().entry(&record.account);
         let was_deleted = !before.record.deletions.is_empty();
         if before.is_deletion_pending() {
-            match services.settle(&record.account).await {
+            match services.lifecycle.settle(&record.account).await {
                 // The command confirms that the home or the store is gone.
                 Ok(())
                 | Err(AccountAdminError::Account(
@@ -94,7 +95,7 @@ impl AccountOperation for DeleteAccount {
 
         let order = DeletionOrder::command(before.record.generation(), scope);
         let RemovalOutcome { removed, left } =
-            services.remove_account(record.clone(), Some(order)).await.map_err(failed)?;
+            services.lifecycle.remove_account(record.clone(), Some(order)).await.map_err(failed)?;
         let mut deleted = announce(context, record).await;
         deleted.kept = removed == Removed::Kept;
         deleted.left = left.iter().map(ToString::to_string).collect();
@@ -163,7 +164,7 @@ impl<'a> HandBack<'a> {
         context.open_existing(record).await?;
         prepare(context, record).await.map_err(failed)?;
 
-        let transit = context.running.services.begin_transit(record).await.map_err(failed)?;
+        let transit = context.running.services.lifecycle.begin_transit(record).await.map_err(failed)?;
         let account = context.open(record).await?.account;
         // Other programs may have delivered to a Maildir.
         account.rescan().await?;
@@ -174,7 +175,7 @@ impl<'a> HandBack<'a> {
     /// Sets the account aside at all sites.
     pub async fn finish(self) -> Result<AccountDeleted, AdminError> {
         let services = &self.context.running.services;
-        let removed = services.remove_account(self.user.clone(), Some(self.order)).await;
+        let removed = services.lifecycle.remove_account(self.user.clone(), Some(self.order)).await;
         removed.map_err(|error| failure(self.user, error))?;
         Ok(announce(self.context, self.user).await)
     }
@@ -185,7 +186,7 @@ async fn check_name(context: &AdminContext, user: &TargetUser, entry: &Entry) ->
     check_changeable(context, user)?;
 
     let name = user.name.as_str();
-    let Some(heir) = context.running.services.heir_of(name, entry).await else { return Ok(()) };
+    let Some(heir) = context.running.services.lifecycle.heir_of(name, entry).await else { return Ok(()) };
     let why = format!(
         "{heir} now uses the account of {name}: run `roost account rename {name} {heir}`, or delete {heir}"
     );
@@ -216,7 +217,7 @@ async fn check_no_interim_mail(context: &AdminContext, user: &UserRecord) -> Res
 async fn may_open(context: &AdminContext, user: &UserRecord) -> Result<bool, AccountError> {
     let services = &context.running.services;
     let entry = services.directory.catalog.read().entry(&user.account);
-    Ok(entry.record.exists() || services.home_source(&entry, user).await? != HomeSource::Name)
+    Ok(entry.record.exists() || services.lifecycle.home_source(&entry, user).await? != HomeSource::Name)
 }
 
 /// Takes in what other programs have written, because an undelete reads only the journal.
@@ -225,7 +226,7 @@ async fn complete_for_undelete(context: &AdminContext, user: &UserRecord) -> Res
     if !services.registry.storage().keep_deleted.is_zero()
         && may_open(context, user).await?
         && services.has_account(user).await?
-        && let Ok(account) = services.open_replica(user).await
+        && let Ok(account) = services.open(user, Purpose::Replica).await
     {
         // A damaged account must be deleted too.
         let _ = account.rescan().await;
@@ -239,7 +240,7 @@ pub(super) async fn prepare(context: &AdminContext, user: &UserRecord) -> Result
     if !may_open(context, user).await? {
         return Ok(());
     }
-    let account = match context.running.services.unopened(user).await {
+    let account = match context.running.services.open(user, Purpose::Unopened).await {
         Err(AccountError::Unsettled(_)) => return Ok(()),
         account => account?,
     };
@@ -301,7 +302,7 @@ impl AccountOperation for MergeAccount {
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let services = &context.running.services;
         let from = &user.record;
-        services.refresh_catalog().await.map_err(|error| failure(from, error))?;
+        services.lifecycle.refresh_catalog().await.map_err(|error| failure(from, error))?;
         check_changeable(context, user)?;
 
         let target = context.find_user(&self.into).await?;
@@ -324,11 +325,14 @@ impl AccountOperation for MergeAccount {
         }
 
         let order = DeletionOrder::new(account.generation(), DeletionCause::Merged { into: into.current() });
-        let outcome =
-            services.remove_account(from.clone(), Some(order)).await.map_err(|error| failure(from, error))?;
+        let outcome = services
+            .lifecycle
+            .remove_account(from.clone(), Some(order))
+            .await
+            .map_err(|error| failure(from, error))?;
         tracing::info!(target: replication::AUDIT, user = from.user.as_str(), into = target.user.as_str(), "account merged");
 
-        let complete = services.wait_for_transfers(account.id, MERGE_WAIT).await.unwrap_or(false);
+        let complete = services.lifecycle.wait_for_transfers(account.id, MERGE_WAIT).await.unwrap_or(false);
         let AccountDeleted { user, pending_sites, .. } = announce(context, from).await;
         if outcome.removed == Removed::SetAside {
             let why =

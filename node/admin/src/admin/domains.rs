@@ -211,8 +211,8 @@ async fn names_in(
 ) -> Result<BTreeSet<UserName>, AdminError> {
     let services = &context.running.services;
     context.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
-    services.searched_homes().await;
-    services.refresh_catalog().await.map_err(AdminError::try_again)?;
+    services.lifecycle.searched_homes().await;
+    services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
 
     let listing = context.listing("", None).await;
     if let Some(failure) = listing.failure {

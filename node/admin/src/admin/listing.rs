@@ -75,12 +75,12 @@ impl AdminContext {
         };
 
         if has_user.is_ok()
-            && let Some(record) = services.user_of_moved_home(entry).await
+            && let Some(record) = services.lifecycle.user_of_moved_home(entry).await
         {
             return FoundUser { record, has_user: Ok(true) };
         }
 
-        let record = services.user_of(entry).await;
+        let record = services.lifecycle.user_of(entry).await;
         FoundUser { record: record.unwrap_or_else(|_| services.directory.recorded_user(entry)), has_user }
     }
 }

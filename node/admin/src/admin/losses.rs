@@ -16,6 +16,7 @@ use super::users::TargetUser;
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::accounts::Account;
 use crate::accounts::accept_loss::{LossAction, LossStatus};
+use crate::services::Purpose;
 
 #[derive(Serialize)]
 pub struct MarkRestored;
@@ -154,7 +155,10 @@ impl AccountOperation for AcceptLoss {
 async fn unopened(context: &AdminContext, record: &UserRecord) -> Result<Arc<Account>, AdminError> {
     let services = &context.running.services;
     services.homes.home(record).map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
-    services.unopened(record).await.map_err(|why| AdminError::try_again(why).for_user(record.user.as_str()))
+    services
+        .open(record, Purpose::Unopened)
+        .await
+        .map_err(|why| AdminError::try_again(why).for_user(record.user.as_str()))
 }
 
 async fn losses(account: &Account, action: LossAction) -> Result<Option<LossStatus>, AdminError> {
@@ -173,7 +177,7 @@ async fn try_refill(
             account.user
         )));
     }
-    Ok(context.running.services.refill_older_home(account).await)
+    Ok(context.running.services.lifecycle.refill_older_home(account).await)
 }
 
 fn retry_seconds(loss: &LossStatus) -> Option<u64> {
@@ -185,12 +189,13 @@ async fn describe(
     account: &Arc<Account>,
     loss: &LossStatus,
 ) -> Result<LossReply, AdminError> {
-    let peer_copy = match context.running.services.peer_copy(account).await.map_err(AdminError::try_again)? {
-        PeerCopy::Absent => None,
-        PeerCopy::Behind => Some(CopyAtPeer::Behind),
-        PeerCopy::Unproven => Some(CopyAtPeer::Unproven),
-        PeerCopy::Complete => Some(CopyAtPeer::Complete),
-    };
+    let peer_copy =
+        match context.running.services.lifecycle.peer_copy(account).await.map_err(AdminError::try_again)? {
+            PeerCopy::Absent => None,
+            PeerCopy::Behind => Some(CopyAtPeer::Behind),
+            PeerCopy::Unproven => Some(CopyAtPeer::Unproven),
+            PeerCopy::Complete => Some(CopyAtPeer::Complete),
+        };
 
     let LossReport { witness, found, proven_lsn, mailboxes, messages, without_bytes, unnamed } =
         loss.missing.clone();

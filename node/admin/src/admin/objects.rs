@@ -39,7 +39,7 @@ impl SiteOperation for ClaimObjects {
             .map_err(AdminError::try_again)?;
         tracing::info!(target: AUDIT, "the claim to the site's objects was taken");
 
-        services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
         let deleted: Vec<Entry> =
             services.directory.catalog.read().entries().filter(|entry| entry.applied > 0).collect();
         let mut removed = 0;

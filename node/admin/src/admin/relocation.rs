@@ -40,13 +40,13 @@ impl AccountOperation for RelocateAccount {
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let services = &context.running.services;
         let name = user.record.user.as_str();
-        services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
         let home = || {
             let entry = services.directory.catalog.read().entry(&user.record.account);
             entry.stored().map(|placement| services.directory.absolute(&placement.home))
         };
         let before = home();
-        let outcome = services.relocate(&user.record.account).await;
+        let outcome = services.lifecycle.relocate(&user.record.account).await;
 
         let refused = |why: String| Err(AdminError::new(ErrorKind::CannotCreate, why).for_user(name));
         let moves = match outcome.map_err(|error| AdminError::try_again(error).for_user(name))? {

@@ -15,6 +15,7 @@ use super::users::TargetUser;
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::accounts::homes::directory::REFRESH;
 use crate::accounts::homes::relocation::is_vacant;
+use crate::services::Purpose;
 use crate::services::{RENAMED, Services};
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
@@ -50,7 +51,7 @@ impl AccountOperation for RenameAccount {
         let to =
             to.ok_or_else(|| AdminError::usage(format!("{:?} is not a valid new user name", self.new_name)))?;
 
-        services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
         let key = &user.record.account;
         // If the home was moved first, the account is already served under the new name.
         let is_moved =
@@ -76,7 +77,7 @@ impl AccountOperation for RenameAccount {
         tracing::info!(target: AUDIT, user = from.as_str(), to = to.as_str(), account = %account_id(key), "account renamed");
 
         // The rename is committed, and what fails here is retried.
-        let _ = services.settle_rename(key).await;
+        let _ = services.lifecycle.settle_rename(key).await;
         let unconfirmed = running.replicator.announce(key).await;
         let pending_sites = unconfirmed.into_iter().map(|(site, _)| site).collect();
 
@@ -103,7 +104,7 @@ impl Rename<'_> {
     /// Opens a store that is not in the catalog yet, such as one from Dovecot, so that its home is known.
     async fn enter_into_catalog(&self) -> Result<(), AdminError> {
         let services = self.services;
-        services.settle(&self.old.account).await.map_err(AdminError::try_again)?;
+        services.lifecycle.settle(&self.old.account).await.map_err(AdminError::try_again)?;
         if self.entry().stored().is_some() {
             return Ok(());
         }
@@ -116,7 +117,7 @@ impl Rename<'_> {
                 || services.has_account(self.old).await.map_err(AdminError::try_again)?
                     && !self.entry().record.exists();
         if !is_taken && has_files {
-            services.open_replica(self.old).await.map_err(AdminError::try_again)?;
+            services.open(self.old, Purpose::Replica).await.map_err(AdminError::try_again)?;
         }
         Ok(())
     }
@@ -159,7 +160,7 @@ impl Rename<'_> {
             };
             renamed.claim(from.clone(), renamed.named_at_us() - 1, cause);
         }
-        services.commit(vec![renamed.into()]).await.map_err(AdminError::try_again)
+        services.lifecycle.commit(vec![renamed.into()]).await.map_err(AdminError::try_again)
     }
 
     /// Whether `userdb_account` has given the account's own name to another person.
@@ -188,7 +189,7 @@ impl Rename<'_> {
         let has_witness =
             services.registry.has_witness(account_id(&new.account)).await.map_err(AdminError::try_again)?;
         if has_witness {
-            services.refresh_catalog().await.map_err(AdminError::try_again)?;
+            services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
         }
 
         let other = services.directory.catalog.read().entry(&new.account);

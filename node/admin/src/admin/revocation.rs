@@ -47,7 +47,7 @@ pub async fn follow(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
     let context = AdminContext::in_process(node);
     loop {
         let revoked = tokio::select! {
-            revoked = context.running.services.revocations.next() => revoked,
+            revoked = context.running.services.registry.context().revocations.next() => revoked,
             _ = ended.wait_for(|ended| *ended) => return,
         };
         let operations: Vec<_> =

@@ -31,6 +31,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::removal::aside::Remains;
 use crate::accounts::removal::kept_account::DeletedAccount;
 use crate::accounts::removal::{DeletionOrder, DeletionScope};
+use crate::services::Purpose;
 use crate::volume::io_pool::{IoClass, Whose};
 
 /// The bodies of one commit. Their files are open meanwhile.
@@ -60,7 +61,7 @@ impl AccountOperation for UndeleteAccount {
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let services = &context.running.services;
-        services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
         check_changeable(context, user)?;
 
         let undelete = Undelete { context, user: &user.record };
@@ -121,7 +122,7 @@ impl Undelete<'_> {
         if user.account != self.user.account {
             return Err(AdminError::try_again(AccountError::Renamed));
         }
-        self.context.running.services.unopened(&user).await.map_err(AdminError::try_again)
+        self.context.running.services.open(&user, Purpose::Unopened).await.map_err(AdminError::try_again)
     }
 
     async fn last_kept(&self) -> Result<(Generation, Remains), AdminError> {
@@ -213,7 +214,7 @@ impl Undelete<'_> {
         }
 
         let order = DeletionOrder::command(account.generation(), DeletionScope::OnlyIfEmpty);
-        match services.remove_account(self.user.clone(), Some(order)).await {
+        match services.lifecycle.remove_account(self.user.clone(), Some(order)).await {
             Err(AccountError::HasMail) => Err(self.has_mail()),
             removed => removed.map(drop).map_err(failed),
         }

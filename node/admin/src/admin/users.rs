@@ -9,7 +9,7 @@ use model::AccountId;
 use super::{AdminContext, AdminError, ErrorKind};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
-use crate::services::Services;
+use crate::services::{Purpose, Services};
 
 /// Which names an operation accepts.
 #[derive(Clone, Copy)]
@@ -94,7 +94,7 @@ impl AdminContext {
             let services = &self.running.services;
             let id = AccountId::parse_hex(name);
             if id.is_some_and(|id| self.existing(id).is_none()) {
-                services.refresh_catalog().await.map_err(AdminError::try_again)?;
+                services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
             }
             if let Some(entry) = id.and_then(|id| self.existing(id)) {
                 let found = self.user_of(&entry).await;
@@ -109,7 +109,7 @@ impl AdminContext {
             };
 
             // Another node may just have created or deleted the account.
-            services.refresh_catalog().await.map_err(AdminError::try_again)?;
+            services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
             match services.auth.lookup_or_removed(name).await {
                 Ok(Some(record)) if self.has_account(&record).await? => Ok(record),
                 Ok(_) | Err(_) => Err(missing),
@@ -136,7 +136,7 @@ impl AdminContext {
     /// Opens an account that this node owns.
     pub async fn open(&self, record: &UserRecord) -> Result<OpenAccount, AdminError> {
         let services = Arc::clone(&self.running.services);
-        let opened = services.open_for_command(record).await;
+        let opened = services.open(record, Purpose::Command).await;
         let account =
             opened.map_err(|reason| AdminError::try_again(reason).for_user(record.user.as_str()))?;
         Ok(OpenAccount { record: record.clone(), account, services })

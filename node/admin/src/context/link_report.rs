@@ -36,12 +36,12 @@ impl NodeContext {
             findings.push(HealthFinding::new(HealthLevel::Degraded, reason, AWAIT_REFILL));
         }
 
-        if let Some(why) = self.services.lifecycle.failures.lock().values().min() {
+        if let Some(why) = self.services.lifecycle.failures().values().min() {
             let reason = format!("a deletion or rename cannot be finished: {why}");
             findings.push(HealthFinding::new(HealthLevel::Degraded, reason, RETRIED));
         }
 
-        let leftovers = self.services.lifecycle.leftovers.lock().clone();
+        let leftovers = self.services.lifecycle.leftovers();
         if let Some(directory) = leftovers.late_transfer {
             let reason = format!("mail of a deleted account is still waiting in {}", directory.display());
             findings.push(HealthFinding::new(HealthLevel::Degraded, reason, FREE_TRANSFER));
@@ -98,7 +98,8 @@ impl NodeContext {
             });
         }
 
-        if reports.iter().any(|link| link.has_sent_all) && self.services.may_have_mail_in_transit() {
+        if reports.iter().any(|link| link.has_sent_all) && self.services.lifecycle.may_have_mail_in_transit()
+        {
             let reason = "a change of accounts is still being carried out".to_owned();
             findings.push(HealthFinding::new(HealthLevel::Unknown, reason, "Check again in a few seconds."));
         }

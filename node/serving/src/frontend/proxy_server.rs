@@ -109,8 +109,8 @@ impl ProxyServer {
         Box::pin(async move {
             let services = &self.front.services;
             let record = self.lookup_user(&open.user).await.map_err(Declined::Unavailable)?;
-            services.take_login_fields(&open);
-            let record = services.with_login_fields(&record).into_owned();
+            services.login_fields.take_from(&open);
+            let record = services.login_fields.added_to(&record).into_owned();
 
             // Check ownership before shutdown. A stopping node that has handed the account over knows the new
             // owner, and the front end may not.

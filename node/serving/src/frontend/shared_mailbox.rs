@@ -183,7 +183,7 @@ impl Services {
         let own = self.auth.lookup(&user).await?;
         Ok(AclPrincipal {
             user,
-            groups: own.map(|own| groups_of(&self.with_login_fields(&own))).unwrap_or_default(),
+            groups: own.map(|own| groups_of(&self.login_fields.added_to(&own))).unwrap_or_default(),
         })
     }
 

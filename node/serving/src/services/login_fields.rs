@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use auth::passdb::UserFields;
@@ -13,7 +14,8 @@ use parking_lot::Mutex;
 use rpc::relay::{Login, RelayOpen};
 use session::LoginFailed;
 
-use super::Services;
+use crate::accounts::homes::Homes;
+use crate::cluster::sessions::SessionTable;
 use crate::integrations::post_login::{LoginDecision, LoginPrograms};
 use crate::time;
 
@@ -23,6 +25,8 @@ const PROTOCOLS: [&str; 4] = ["imap", "pop3", "managesieve", "jmap"];
 
 pub struct LoginFields {
     programs: LoginPrograms,
+    homes: Homes,
+    sessions: Arc<SessionTable>,
     table: Mutex<FieldTable>,
 }
 
@@ -34,19 +38,17 @@ struct FieldTable {
 }
 
 impl LoginFields {
-    pub fn new(programs: LoginPrograms) -> Self {
-        Self { programs, table: Mutex::default() }
+    pub fn new(programs: LoginPrograms, homes: Homes, sessions: Arc<SessionTable>) -> Self {
+        Self { programs, homes, sessions, table: Mutex::default() }
     }
-}
 
-impl Services {
     /// Runs the post-login programs, and adds their fields to the record.
-    pub(crate) async fn run_login_programs(
+    pub(crate) async fn run_programs(
         &self,
         record: &mut UserRecord,
         facts: &LoginContext,
     ) -> Result<(), LoginFailed> {
-        let programs = &self.login_fields.programs;
+        let programs = &self.programs;
         if programs.is_empty() {
             return Ok(());
         }
@@ -56,7 +58,7 @@ impl Services {
         match decision.await {
             Ok(LoginDecision::Skipped) => {}
             Ok(LoginDecision::Accepted(fields)) => {
-                self.store_login_fields(user, fields.clone());
+                self.store(user, fields.clone());
                 record.extra.extend(fields);
             }
             Ok(LoginDecision::Refused(reason)) => {
@@ -72,33 +74,32 @@ impl Services {
         Ok(())
     }
 
-    pub(crate) fn login_fields_of(&self, user: &str) -> Option<UserFields> {
-        if self.login_fields.programs.is_empty() {
+    pub(crate) fn of(&self, user: &str) -> Option<UserFields> {
+        if self.programs.is_empty() {
             return None;
         }
-        let (stored, fields) = self.login_fields.table.lock().users.get(user).cloned()?;
+        let (stored, fields) = self.table.lock().users.get(user).cloned()?;
         self.is_current(user, stored).then_some(fields)
     }
 
-    pub(crate) fn with_login_fields<'a>(&self, record: &'a UserRecord) -> Cow<'a, UserRecord> {
+    pub(crate) fn added_to<'a>(&self, record: &'a UserRecord) -> Cow<'a, UserRecord> {
         let mut record = Cow::Borrowed(record);
-        if let Some(fields) = self.login_fields_of(record.user.as_str()) {
+        if let Some(fields) = self.of(record.user.as_str()) {
             record.to_mut().extra.extend(fields);
         }
         record
     }
 
     /// Takes the fields that come with another node's session. One that moves here may be older than those here.
-    pub(crate) fn take_login_fields(&self, open: &RelayOpen) {
-        let is_outdated =
-            matches!(open.login, Login::Resumed { .. }) && self.login_fields_of(&open.user).is_some();
+    pub(crate) fn take_from(&self, open: &RelayOpen) {
+        let is_outdated = matches!(open.login, Login::Resumed { .. }) && self.of(&open.user).is_some();
         if let Some(fields) = open.login_fields.clone().filter(|_| !is_outdated) {
-            self.store_login_fields(&open.user, fields);
+            self.store(&open.user, fields);
         }
     }
 
-    fn store_login_fields(&self, user: &str, fields: UserFields) {
-        let mut table = self.login_fields.table.lock();
+    fn store(&self, user: &str, fields: UserFields) {
+        let mut table = self.table.lock();
         if table.users.len() >= table.sweep_at {
             table.users.retain(|user, (stored, _)| self.is_current(user, *stored));
             table.sweep_at = 2 * table.users.len() + 1;

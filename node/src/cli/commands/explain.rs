@@ -15,6 +15,7 @@ use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::target::CommandTarget;
 use crate::context::NodeContext;
+use crate::services::Purpose;
 use crate::time::format;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -48,7 +49,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, A
     let user = record.user.as_str().to_owned();
 
     // Continue if the account fails to open, since that is when this command is needed most.
-    let (snapshot, closed) = match running.services.open_for_command(&record).await {
+    let (snapshot, closed) = match running.services.open(&record, Purpose::Command).await {
         Ok(account) => (account.snapshot(), None),
         Err(reason) => (None, Some(reason)),
     };

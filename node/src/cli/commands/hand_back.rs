@@ -29,6 +29,7 @@ use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{SelectedUser, SelectedUsers, UserPosition, UserSelector, resolve_users};
+use crate::services::Purpose;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -130,9 +131,9 @@ async fn hand_back(
 ) -> Result<(String, Value), AdminError> {
     let services = &context.running.services;
     let record = &user.record;
-    services.refresh_catalog().await.map_err(failure)?;
+    services.lifecycle.refresh_catalog().await.map_err(failure)?;
     // This finishes a hand-back that was interrupted.
-    let account = services.unopened(record).await.map_err(failure)?;
+    let account = services.open(record, Purpose::Unopened).await.map_err(failure)?;
 
     let known = services.directory.catalog.read().entry(&record.account).record;
     if known.is_handed_back() {
@@ -148,7 +149,7 @@ async fn hand_back(
         if let Some(why) = services.standby.reason() {
             return Err(AdminError::try_again(why));
         }
-        services.while_closed(record, Account::hand_back_unopened).await.map_err(failure)?;
+        services.lifecycle.while_closed(record, Account::hand_back_unopened).await.map_err(failure)?;
         let text = "handed back; Roost has never opened the account".to_owned();
         return Ok((text, json!({ "handed_back": true })));
     }

@@ -100,7 +100,7 @@ pub(crate) async fn run(context: &Context, args: &RestoreArgs) -> Result<Exit, A
     let restore = args.operation();
     if let CommandTarget::User(user) = args.target() {
         // The other node has just merged the backup's catalog.
-        context.running.services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        context.running.services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
         let operation = RestoreAccount {
             options: restore.options,
             backup: args.backup.clone(),

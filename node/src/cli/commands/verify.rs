@@ -150,7 +150,7 @@ async fn verify(
 
     if args.repair {
         let if_outage = if args.user.is_some() { IfOutage::Proceed } else { IfOutage::Refuse };
-        let refilled = context.running.services.refill_missing_home(&record, if_outage).await;
+        let refilled = context.running.services.lifecycle.refill_missing_home(&record, if_outage).await;
         refilled.map_err(|error| AdminError::try_again(error).for_user(record.user.as_str()))?;
     }
     let one = context.open(&record).await?;

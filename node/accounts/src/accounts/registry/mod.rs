@@ -82,6 +82,10 @@ impl Registry {
         self.shared.site
     }
 
+    pub fn context(&self) -> &RegistryContext {
+        &self.shared
+    }
+
     pub fn replicator(&self) -> &Arc<replication::replicator::Replicator> {
         &self.shared.replicator
     }

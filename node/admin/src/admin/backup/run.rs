@@ -171,7 +171,7 @@ impl NodeRun<'_> {
     async fn write_file(self) -> Result<Share<NodeRuns>, AdminError> {
         let Self { context, saver, known, mut share } = self;
         let services = &context.running.services;
-        services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
 
         let directory = Arc::clone(&services.directory);
         let time_us = time::unix_us();

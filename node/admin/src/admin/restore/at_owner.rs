@@ -21,6 +21,7 @@ use crate::accounts::admission::restore_mark::RestoreMark;
 use crate::accounts::error::AccountError;
 use crate::admin::users::{OpenAccount, TargetUser};
 use crate::admin::{AccountOperation, AdminContext, AdminError, ErrorKind};
+use crate::services::Purpose;
 use crate::time;
 
 /// Here, the option `deleted` says that the backup is a former user's.
@@ -92,16 +93,16 @@ impl RestoreAccount {
         let mut account = self.unopened(context, &record).await?;
         account.avoid_history(source.state.version());
         if let Err(offline) = account.ensure_open().await
-            && !(offline.is_loss() && services.refill_older_home(&account).await)
+            && !(offline.is_loss() && services.lifecycle.refill_older_home(&account).await)
         {
             if self.options.deleted
-                || !services.has_lost_home(&account).await.map_err(AdminError::try_again)?
+                || !services.lifecycle.has_lost_home(&account).await.map_err(AdminError::try_again)?
             {
                 return Err(AdminError::try_again(offline));
             }
             self.options.require_whole()?;
             if !self.options.accept_loss
-                && services.is_in_outage(&account).await.map_err(AdminError::try_again)?
+                && services.lifecycle.is_in_outage(&account).await.map_err(AdminError::try_again)?
             {
                 return Err(AdminError::try_again(
                     "many homes are missing: mount their volume, or add --accept-loss if they are lost",
@@ -111,7 +112,7 @@ impl RestoreAccount {
                 return Ok(source.describe_whole(&account.user));
             }
 
-            services.restart_lost_home(&account).await.map_err(AdminError::try_again)?;
+            services.lifecycle.restart_lost_home(&account).await.map_err(AdminError::try_again)?;
             account = self.unopened(context, &record).await?;
             account.ensure_open().await.map_err(AdminError::try_again)?;
             services.registry.replicator().retry(&account.replica());
@@ -142,11 +143,11 @@ impl RestoreAccount {
 
     async fn unopened(&self, context: &AdminContext, user: &UserRecord) -> Result<Arc<Account>, AdminError> {
         let services = &context.running.services;
-        let mut account = services.unopened(user).await.map_err(AdminError::try_again)?;
+        let mut account = services.open(user, Purpose::Unopened).await.map_err(AdminError::try_again)?;
         if account.is_retired() {
             // The deletion that came with the backup's catalog is recorded before its handle leaves the registry.
             drop(services.registry.changing.lock().await);
-            account = services.unopened(user).await.map_err(AdminError::try_again)?;
+            account = services.open(user, Purpose::Unopened).await.map_err(AdminError::try_again)?;
         }
 
         if Some(account.generation()) != self.generation {

@@ -95,7 +95,7 @@ impl SiteOperation for Restore {
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
         self.options.parent()?;
         context.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
-        context.running.services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        context.running.services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
 
         let mut report = RestoreReport { dry_run: self.options.dry_run, ..RestoreReport::default() };
         if self.options.from.is_some() {

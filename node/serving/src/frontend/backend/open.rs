@@ -16,7 +16,7 @@ use crate::cluster::at_owner::{AccountRoute, Attempt, NoOwner};
 use crate::cluster::router::{OWNER_WAIT, RoutingError};
 use crate::frontend::resume::protocol_name;
 use crate::frontend::shared_mailbox::groups_of;
-use crate::services::Services;
+use crate::services::{Purpose, Services};
 use crate::telemetry::activity::{Activity, ActivityKind};
 use crate::telemetry::metrics::ByResult;
 
@@ -74,7 +74,7 @@ impl Services {
             return Err(failed);
         }
 
-        Box::pin(self.run_login_programs(&mut record, facts)).await?;
+        Box::pin(self.login_fields.run_programs(&mut record, facts)).await?;
         self.record_login(&record, service);
         self.events.publish(
             config::EventKind::Login,
@@ -132,7 +132,7 @@ impl Services {
     /// Opens a session at the account's current owner, after any handover has finished.
     pub async fn open_at_owner(&self, mut open: RelayOpen) -> Result<OpenedAtOwner, LoginFailed> {
         if !matches!(open.login, Login::Visitor(_)) {
-            open.login_fields = self.login_fields_of(&open.user);
+            open.login_fields = self.login_fields.of(&open.user);
         }
 
         let unavailable = |why: String| Err(LoginFailed::Unavailable(why));
@@ -184,7 +184,10 @@ impl Services {
             }
             return Ok((account, user));
         };
-        let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        let account = self
+            .open(record, Purpose::Client)
+            .await
+            .map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         account.refresh_users().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         account.ensure_open().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         // Boxed, because every session has a place for this future.
@@ -202,8 +205,11 @@ impl Services {
         if self.sessions.count_of(user, protocol) >= self.sessions_per_user_max {
             return Err(LoginFailed::TooManySessions);
         }
-        let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
-        *account.shares.groups.lock() = groups_of(&self.with_login_fields(record));
+        let account = self
+            .open(record, Purpose::Client)
+            .await
+            .map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        *account.shares.groups.lock() = groups_of(&self.login_fields.added_to(record));
         Ok((account, user.to_owned()))
     }
 }

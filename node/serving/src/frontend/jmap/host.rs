@@ -30,6 +30,7 @@ use crate::cluster::router::lease_changed;
 use crate::frontend::backend::{check_script, send_request};
 use crate::relay::outgoing::Outgoing;
 use crate::relay::{Letter, SendError, Submitter};
+use crate::services::Purpose;
 use crate::time;
 use crate::volume::io_pool::IoClass;
 
@@ -59,7 +60,8 @@ impl OpenAccount {
         let id = model::user::account_id(&record.account);
         let failed =
             |why: String| if services.router.is_moving_or_remote(id) { moved() } else { unavailable(why) };
-        let account = services.open(record).await.map_err(|error| failed(error.to_string()))?;
+        let account =
+            services.open(record, Purpose::Client).await.map_err(|error| failed(error.to_string()))?;
         if let Some(visitor) = visitor {
             account.refresh_users().await.map_err(|error| failed(error.to_string()))?;
             account.ensure_open().await.map_err(|error| failed(error.to_string()))?;

@@ -101,7 +101,7 @@ impl JmapService {
         let services = &self.services;
         let id = account_id(&record.account);
         let open = RelayOpen {
-            login_fields: services.login_fields_of(record.user.as_str()),
+            login_fields: services.login_fields.of(record.user.as_str()),
             user: record.user.to_string(),
             remote,
             tls: false,

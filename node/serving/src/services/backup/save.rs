@@ -24,7 +24,7 @@ use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::budgets::load::AccountLoad;
 use crate::cluster::departures::any_account;
-use crate::services::Services;
+use crate::services::{Purpose, Services};
 use crate::time;
 use crate::volume::io_pool::IoClass;
 
@@ -55,7 +55,7 @@ impl Services {
     pub async fn complete_catalog(&self) -> Result<(), AccountError> {
         self.registry.replicator().await_catalogs().await?;
         self.wait_for_search(any_account(0)).await?;
-        self.refresh_catalog().await
+        self.lifecycle.refresh_catalog().await
     }
 }
 
@@ -88,7 +88,7 @@ impl AccountSaver {
             // A job that hangs in the home keeps the lock.
             let lock =
                 unless_stuck(&load, services.backups.lock(model::user::account_id(&user.account))).await?;
-            let account = services.unopened(user).await?;
+            let account = services.open(user, Purpose::Unopened).await?;
             services.quotas.read().apply(&account, user.user.as_str(), &user.extra);
 
             let in_use = account.use_for_backup();

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::services::Services;
+use super::Lifecycle;
 use crate::volume::io_pool::{IoClass, Whose};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Never returns.
-pub(super) async fn run(services: &Services) {
-    let Some(bucket) = &services.registry.storage().bucket else { return std::future::pending().await };
+pub(super) async fn run(lifecycle: &Lifecycle) {
+    let Some(bucket) = &lifecycle.registry.storage().bucket else { return std::future::pending().await };
     loop {
         let bucket = Arc::clone(bucket);
-        let renewed = services.threads.run(Whose::Node, IoClass::Site, move || bucket.renew_claim());
+        let renewed = lifecycle.threads.run(Whose::Node, IoClass::Site, move || bucket.renew_claim());
         match async { anyhow::Ok(renewed.await??) }.await {
             Ok(claim) => {
                 if let Some(why) = claim.refusal() {

@@ -8,13 +8,12 @@ use auth::{UserName, UserRecord};
 use catalog::Entry;
 use model::user::account_id;
 
-use super::AccountAdminError;
+use super::{AccountAdminError, Lifecycle};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::resolve::KEPT_HOMES;
 use crate::accounts::removal::proof::HomeSource;
 use crate::accounts::removal::{DeletionOrder, RemovalOutcome};
-use crate::services::Services;
 use crate::volume::io_pool::{IoClass, Whose};
 
 const DELETED: &str = "the account was deleted";
@@ -23,7 +22,7 @@ const TRANSFER_WAIT: Duration = Duration::from_secs(2);
 /// How long a session waits for a deletion or rename that is under way.
 const CHANGE_WAIT: Duration = Duration::from_secs(5);
 
-impl Services {
+impl Lifecycle {
     pub(super) async fn finish_deletion(&self, key: &UserName) -> Result<(), AccountAdminError> {
         let entry = self.directory.catalog.read().entry(key);
         let user = self.user_of(&entry).await?;
@@ -33,11 +32,7 @@ impl Services {
     }
 
     /// Whether an account that has failed to open is worth a second attempt, with a new handle.
-    pub(in crate::services) async fn may_open_again(
-        &self,
-        user: &UserRecord,
-        account: &Arc<Account>,
-    ) -> bool {
+    pub(super) async fn may_open_again(&self, user: &UserRecord, account: &Arc<Account>) -> bool {
         if account.is_retired() {
             // A deletion or rename has closed it, and holds this lock until the handle has left the registry.
             let is_over = tokio::time::timeout(CHANGE_WAIT, self.registry.changing.lock()).await.is_ok();

@@ -9,7 +9,7 @@ use std::time::Instant;
 use auth::{UserName, UserRecord};
 use catalog::Entry;
 
-use crate::services::Services;
+use super::Lifecycle;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -22,7 +22,7 @@ pub(super) struct Heirs {
     valid_until: Instant,
 }
 
-impl Services {
+impl Lifecycle {
     /// If `name` has no user, the user who reaches its account now. A user database that fails shows nobody.
     pub async fn heir_of(&self, name: &str, entry: &Entry) -> Option<UserName> {
         if entry.stored().is_none()
@@ -50,7 +50,7 @@ impl Services {
             return None;
         }
 
-        let mut heirs = self.lifecycle.heirs.lock().await;
+        let mut heirs = self.state.heirs.lock().await;
         if heirs.as_ref().is_none_or(|heirs| heirs.valid_until <= time::now()) {
             let began = time::now();
             let users = self.find_heirs().await;

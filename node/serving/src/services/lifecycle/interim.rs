@@ -7,11 +7,11 @@
 use auth::{UserName, UserRecord};
 use catalog::{AccountRecord, Entry, InterimMail};
 
-use super::AccountAdminError;
+use super::door::Purpose;
+use super::{AccountAdminError, Lifecycle};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::location::has_never_had_mail;
-use crate::services::Services;
 use crate::time;
 
 /// After this time, an old name that is still in use has probably passed to another person.
@@ -31,7 +31,7 @@ pub fn is_recent(record: &AccountRecord) -> bool {
     time::unix_us().saturating_sub(record.named_at_us()) <= RECENT_US
 }
 
-impl Services {
+impl Lifecycle {
     /// Whether the record's name has a user, who reaches that account.
     pub(super) async fn has_user(&self, record: &AccountRecord) -> Result<bool, auth::Unavailable> {
         Ok(self.auth.lookup(record.name().as_str()).await?.is_some_and(|user| user.account == record.key))
@@ -66,7 +66,7 @@ impl Services {
 
     /// Refuses a client who was looked up under the old name just before the user database changed. No user would reach
     /// the account, and it would have no mark.
-    pub(in crate::services) async fn check_freed_name(&self, user: &UserRecord) -> Result<(), AccountError> {
+    pub(super) async fn check_freed_name(&self, user: &UserRecord) -> Result<(), AccountError> {
         let Some((successor, _)) = self.succession(&user.account) else { return Ok(()) };
         if successor.interim_mail().is_some() || user.user != *successor.name() || !is_recent(&successor) {
             return Ok(());
@@ -78,7 +78,7 @@ impl Services {
     }
 
     /// Keeps the mark of an open account true of the mail that is about to arrive.
-    pub(in crate::services) async fn mark_if_interim(&self, account: &Account) -> Result<(), AccountError> {
+    pub(super) async fn mark_if_interim(&self, account: &Account) -> Result<(), AccountError> {
         let Some((mut successor, renamed)) = self.succession(&account.key) else { return Ok(()) };
         let before = successor.interim_mail();
         let is_unused =
@@ -150,7 +150,7 @@ impl Services {
         }
 
         let Ok(user) = self.user_of(entry).await else { return true };
-        let Ok(account) = self.open_generation(&user, entry.applied).await else { return false };
+        let Ok(account) = self.open(&user, Purpose::Generation(entry.applied)).await else { return false };
         account.snapshot().is_some_and(|snapshot| snapshot.messages == 0)
     }
 }

@@ -7,11 +7,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use auth::UserName;
 use catalog::{Entry, Generation};
 
-use super::AccountAdminError;
+use super::{AccountAdminError, Lifecycle};
 use crate::accounts::homes::directory::REFRESH;
 use crate::accounts::homes::places::Place;
 use crate::accounts::removal::aside::{Periods, Remains, RemainsKind};
-use crate::services::Services;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -50,11 +49,11 @@ impl PlacementVersion {
 }
 
 /// Never returns. A deletion changes the catalog last, so empty directories are not polled.
-pub(super) async fn run(services: &Services) {
-    let mut changes = services.directory.catalog.changes();
+pub(super) async fn run(lifecycle: &Lifecycle) {
+    let mut changes = lifecycle.directory.catalog.changes();
     let periods = Periods {
-        hold: services.registry.limits().hold,
-        keep_deleted: services.registry.storage().keep_deleted,
+        hold: lifecycle.registry.limits().hold,
+        keep_deleted: lifecycle.registry.storage().keep_deleted,
     };
     let intervals = [periods.hold, periods.keep_deleted].into_iter().filter(|period| !period.is_zero());
     let interval = intervals.fold(EXPIRY_INTERVAL, Duration::min);
@@ -63,12 +62,12 @@ pub(super) async fn run(services: &Services) {
     loop {
         if expired.is_none_or(|expired| expired.elapsed() >= interval) {
             expired = Some(time::now());
-            if let Err(error) = services.expire_remains(periods).await {
+            if let Err(error) = lifecycle.expire_remains(periods).await {
                 tracing::warn!(%error, "cannot remove the expired remains of a deleted account; will retry");
             }
         }
 
-        let pause = match services.note_leftovers().await {
+        let pause = match lifecycle.note_leftovers().await {
             Ok(Watch::Nothing) => Duration::MAX,
             Ok(Watch::Expiry) => interval,
             Ok(Watch::Operator) | Err(_) => Duration::ZERO,
@@ -85,7 +84,7 @@ enum Watch {
     Operator,
 }
 
-impl Services {
+impl Lifecycle {
     async fn list_remains(&self) -> Result<Vec<Remains>, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
         Ok(self
@@ -99,7 +98,7 @@ impl Services {
         let directory = Arc::clone(&self.directory);
         let mut renamed =
             self.threads.run(Whose::Node, IoClass::Background, move || directory.renamed_accounts()).await?;
-        let in_place = &self.lifecycle.in_place;
+        let in_place = &self.state.in_place;
         renamed.retain(|entry| in_place.lock().get(&entry.record.id()) != Some(&PlacementVersion::of(entry)));
 
         let mut misplaced = Vec::new();
@@ -141,7 +140,7 @@ impl Services {
         });
 
         let late = transfers.into_iter().find(|transfer| transfer.age() > TRANSFER_AGE_MAX);
-        *self.lifecycle.leftovers.lock() = Leftovers {
+        *self.state.leftovers.lock() = Leftovers {
             late_transfer: late.map(|transfer| transfer.directory),
             unreadable: unreadable.map(|one| one.directory.clone()),
             misplaced,

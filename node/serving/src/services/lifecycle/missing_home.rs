@@ -17,7 +17,8 @@ use model::user::REMOVED_MARK;
 use model::{AccountId, VersionVector};
 use replication::agreement::{Agreement, PeerCopy};
 
-use super::AccountAdminError;
+use super::door::Purpose;
+use super::{AccountAdminError, Lifecycle};
 use crate::accounts::Account;
 use crate::accounts::accept_loss::LossAction;
 use crate::accounts::admission::restore_mark::RestoreMark;
@@ -25,7 +26,6 @@ use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::{AccountDirectory, REFRESH};
 use crate::accounts::homes::files::names;
 use crate::accounts::removal::{DeletionOrder, DeletionScope};
-use crate::services::Services;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -51,20 +51,20 @@ pub enum IfOutage {
 }
 
 /// Finds the removed homes that nobody asks for, and the copies whose time is over. Never returns.
-pub(super) async fn run(services: &Services) {
+pub(super) async fn run(lifecycle: &Lifecycle) {
     let mut after = String::new();
     let mut missing_since = HashMap::new();
     loop {
         tokio::time::sleep(REFRESH).await;
         let round: Vec<_> =
-            services.directory.catalog.read().accounts_after(&after).take(ROUND_ACCOUNTS).collect();
+            lifecycle.directory.catalog.read().accounts_after(&after).take(ROUND_ACCOUNTS).collect();
         after = round.get(ROUND_ACCOUNTS - 1).map(|last| last.user().to_string()).unwrap_or_default();
 
         for entry in round {
-            if services.standby.reason().is_none()
+            if lifecycle.standby.reason().is_none()
                 && !entry.is_deletion_pending()
-                && !services.router.is_moving_or_remote(entry.record.id())
-                && let Err(error) = services.review(&entry, &mut missing_since).await
+                && !lifecycle.router.is_moving_or_remote(entry.record.id())
+                && let Err(error) = lifecycle.review(&entry, &mut missing_since).await
             {
                 tracing::debug!(user = entry.user().as_str(), %error, "cannot check whether an account is due for deletion");
             }
@@ -72,7 +72,7 @@ pub(super) async fn run(services: &Services) {
     }
 }
 
-impl Services {
+impl Lifecycle {
     async fn review(
         &self,
         entry: &Entry,
@@ -99,7 +99,7 @@ impl Services {
         } else if missing_since.entry(id).or_insert_with(time::now).elapsed() >= GRACE {
             missing_since.remove(&id);
             let user = self.user_of(entry).await?;
-            let account = self.unopened(&user).await?;
+            let account = self.open(&user, Purpose::Unopened).await?;
             if account.generation() == entry.record.generation() && account.ensure_open().await.is_err() {
                 self.delete_if_removed(&user, &account).await;
             }
@@ -121,7 +121,7 @@ impl Services {
 
     async fn delete_copy(&self, entry: &Entry) -> Result<(), AccountAdminError> {
         let user = self.user_of(entry).await?;
-        let account = self.open_generation(&user, entry.applied).await?;
+        let account = self.open(&user, Purpose::Generation(entry.applied)).await?;
         if account.deletion_obstacle().await.is_ok_and(|why| why.is_none()) {
             let order = DeletionOrder::command(entry.record.generation(), DeletionScope::Final);
             self.remove_account(user, Some(order)).await?;
@@ -232,7 +232,7 @@ impl Services {
         user: &UserRecord,
         if_outage: IfOutage,
     ) -> Result<(), AccountAdminError> {
-        let account = self.unopened(user).await?;
+        let account = self.open(user, Purpose::Unopened).await?;
         let Err(offline) = account.ensure_open().await else { return Ok(()) };
         if !self.has_lost_home(&account).await? {
             return Ok(());

@@ -1,10 +1,12 @@
-//! Makes this site's files follow the account catalog.
+//! Makes this site's files follow the account catalog. Accounts are opened here too ([`door`]), because each of the two
+//! needs the other.
 //!
 //! A command or a peer site only records a deletion or a rename. The account's owner carries it out, in the
 //! background or when the account is next asked for. Each step can be repeated after a crash.
 
 mod bucket_claim;
 mod deletion;
+pub mod door;
 mod heirs;
 pub mod interim;
 pub mod leftovers;
@@ -20,29 +22,56 @@ pub mod transit;
 mod unopened_shares;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use auth::{UserName, UserRecord};
+use auth::{Authenticator, UserName, UserRecord};
 use catalog::Entry;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use locking::Locking;
 use model::AccountId;
-use parking_lot::Mutex;
-use tokio::sync::watch;
+use parking_lot::{Mutex, RwLock};
+use replication::standby::Standby;
+use store::spool::Spool;
+use thread_safe::ThreadSafe;
+use tokio::sync::{mpsc, watch};
 
-use super::Services;
+use super::login_fields::LoginFields;
 use crate::accounts::error::AccountError;
-use crate::accounts::homes::directory::REFRESH;
-use crate::volume::io_pool::{IoClass, Whose};
+use crate::accounts::homes::Homes;
+use crate::accounts::homes::directory::{AccountDirectory, REFRESH};
+use crate::accounts::quota::Quotas;
+use crate::accounts::{Account, Registry};
+use crate::cluster::router::Router;
+use crate::cluster::sessions::SessionTable;
+use crate::volume::io_pool::{IoClass, IoPool, Whose};
 
 /// Changes of the catalog come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(200);
+/// The accounts that may wait in [`Lifecycle::adopted_accounts`].
+const ADOPTED_MAX: usize = 64;
+
+/// Clones share their state.
+#[derive(Clone, ThreadSafe)]
+pub struct Lifecycle {
+    auth: Arc<Authenticator>,
+    registry: Arc<Registry>,
+    directory: Arc<AccountDirectory>,
+    threads: Arc<IoPool>,
+    standby: Arc<Standby>,
+    homes: Homes,
+    spool: Arc<Spool>,
+    sessions: Arc<SessionTable>,
+    router: Router,
+    login_fields: Arc<LoginFields>,
+    quotas: Arc<RwLock<Quotas>>,
+    state: Arc<LifecycleState>,
+}
 
 #[derive(Default)]
-pub struct LifecycleState {
-    services: Weak<Services>,
+struct LifecycleState {
+    adopted: OnceLock<mpsc::Sender<Arc<Account>>>,
     /// True once the homes have been searched for accounts that the catalog lacks.
     is_searched: watch::Sender<bool>,
     renames: Mutex<rename::WatchedRenames>,
@@ -52,8 +81,8 @@ pub struct LifecycleState {
     /// The catalog's changes since the queue of transfers was found empty. `None` while it is not.
     drained: Mutex<Option<watch::Receiver<()>>>,
     /// Why the last attempt at each pending change has failed.
-    pub failures: Mutex<HashMap<AccountId, String>>,
-    pub leftovers: Mutex<leftovers::Leftovers>,
+    failures: Mutex<HashMap<AccountId, String>>,
+    leftovers: Mutex<leftovers::Leftovers>,
     /// The renamed accounts that had all places in order, each with its placement at that time.
     in_place: Mutex<HashMap<AccountId, leftovers::PlacementVersion>>,
 }
@@ -73,13 +102,47 @@ pub enum AccountAdminError {
     NotRun(#[from] store::volume_io::NotRun),
 }
 
-impl Services {
-    pub fn into_shared(mut self) -> Arc<Self> {
-        Arc::new_cyclic(|this: &Weak<Self>| {
-            self.lifecycle.services = this.clone();
-            self.filter.other_accounts = Some(this.clone());
-            self
-        })
+impl Lifecycle {
+    pub fn new(
+        registry: Arc<Registry>,
+        homes: Homes,
+        spool: Arc<Spool>,
+        sessions: Arc<SessionTable>,
+        router: Router,
+        login_fields: Arc<LoginFields>,
+        quotas: Arc<RwLock<Quotas>>,
+    ) -> Self {
+        let context = registry.context();
+        Self {
+            auth: Arc::clone(&context.auth),
+            directory: Arc::clone(&context.directory),
+            threads: Arc::clone(&context.threads),
+            standby: Arc::clone(&context.standby),
+            registry,
+            homes,
+            spool,
+            sessions,
+            router,
+            login_fields,
+            quotas,
+            state: Arc::default(),
+        }
+    }
+
+    /// The accounts that are adopted from now on. The one caller must keep taking them.
+    pub fn adopted_accounts(&self) -> mpsc::Receiver<Arc<Account>> {
+        let (queue, adopted) = mpsc::channel(ADOPTED_MAX);
+        self.state.adopted.get_or_init(|| queue);
+        adopted
+    }
+
+    /// Why the last attempt at each pending deletion or rename has failed.
+    pub fn failures(&self) -> HashMap<AccountId, String> {
+        self.state.failures.lock().clone()
+    }
+
+    pub fn leftovers(&self) -> leftovers::Leftovers {
+        self.state.leftovers.lock().clone()
     }
 
     /// Durably merges entries into the catalog.
@@ -109,15 +172,15 @@ impl Services {
     /// `Registry::changing`.
     pub fn settle<'a>(&'a self, key: &'a UserName) -> BoxFuture<'a, Result<(), AccountAdminError>> {
         async move {
-            let services = self.lifecycle.services.upgrade().ok_or(AccountError::Stopping)?;
+            let lifecycle = self.clone();
             let key = key.clone();
             // The work must not stop halfway if the caller leaves.
             let task = tokio::spawn(async move {
-                let entry = services.directory.catalog.read().entry(&key);
+                let entry = lifecycle.directory.catalog.read().entry(&key);
                 if entry.is_deletion_pending() {
-                    services.finish_deletion(&key).await?;
+                    lifecycle.finish_deletion(&key).await?;
                 } else if entry.is_rename_pending() {
-                    services.finish_rename(&key, relocation::Trigger::Background).await?;
+                    lifecycle.finish_rename(&key, relocation::Trigger::Background).await?;
                 }
                 Ok(())
             });
@@ -161,7 +224,7 @@ impl Services {
     }
 
     /// Makes one attempt at all that is pending for this node. Each new failure is logged.
-    pub(crate) async fn settle_all(&self) {
+    async fn settle_all(&self) {
         if let Err(error) = self.resolve_name_conflicts().await.and(self.review_interim_accounts().await) {
             tracing::debug!(%error, "cannot resolve a conflict of account names; will retry");
         }
@@ -179,43 +242,43 @@ impl Services {
         for entry in pending {
             let id = entry.record.id();
             let is_due = entry.is_deletion_pending()
-                || self.lifecycle.failures.lock().contains_key(&id)
+                || self.state.failures.lock().contains_key(&id)
                 || self.take_poll(&entry.record);
             if is_due && let Err(error) = self.settle(&entry.record.key).await {
                 let why = format!("{}: {error}", entry.user());
-                if self.lifecycle.failures.lock().get(&id) != Some(&why) {
+                if self.state.failures.lock().get(&id) != Some(&why) {
                     tracing::warn!(why, "cannot finish the deletion or rename of an account; will retry");
                 }
                 failures.insert(id, why);
             }
         }
-        *self.lifecycle.failures.lock() = failures;
+        *self.state.failures.lock() = failures;
     }
 }
 
 /// Keeps the catalog complete and current, and carries out its changes, until shutdown.
-pub async fn run(services: Arc<Services>, locking: Locking, mut ended: watch::Receiver<bool>) {
+pub async fn run(lifecycle: Lifecycle, locking: Locking, mut ended: watch::Receiver<bool>) {
     tokio::select! {
-        () = rebuild::run(&services, &locking) => {}
-        () = maintain_files(&services, &locking) => {}
-        () = follow_changes(&services) => {}
-        () = retention_names::run(&services) => {}
-        () = transfer::run(&services) => {}
-        () = leftovers::run(&services) => {}
-        () = unopened_shares::run(&services) => {}
-        () = bucket_claim::run(&services) => {}
-        () = missing_home::run(&services) => {}
+        () = rebuild::run(&lifecycle, &locking) => {}
+        () = maintain_files(&lifecycle, &locking) => {}
+        () = follow_changes(&lifecycle) => {}
+        () = retention_names::run(&lifecycle) => {}
+        () = transfer::run(&lifecycle) => {}
+        () = leftovers::run(&lifecycle) => {}
+        () = unopened_shares::run(&lifecycle) => {}
+        () = bucket_claim::run(&lifecycle) => {}
+        () = missing_home::run(&lifecycle) => {}
         _ = ended.wait_for(|ended| *ended) => {}
     }
 }
 
-async fn maintain_files(services: &Services, locking: &Locking) {
+async fn maintain_files(lifecycle: &Lifecycle, locking: &Locking) {
     loop {
         tokio::time::sleep(REFRESH).await;
 
-        let directory = Arc::clone(&services.directory);
+        let directory = Arc::clone(&lifecycle.directory);
         let is_alone = locking.nodes().len() == 1;
-        let maintained = services.threads.run(Whose::Node, IoClass::Site, move || {
+        let maintained = lifecycle.threads.run(Whose::Node, IoClass::Site, move || {
             if !is_alone {
                 directory.refresh()?;
                 directory.shares.store.refresh()?;
@@ -229,10 +292,10 @@ async fn maintain_files(services: &Services, locking: &Locking) {
     }
 }
 
-async fn follow_changes(services: &Services) {
-    let mut changes = services.directory.catalog.changes();
+async fn follow_changes(lifecycle: &Lifecycle) {
+    let mut changes = lifecycle.directory.catalog.changes();
     loop {
-        services.settle_all().await;
+        lifecycle.settle_all().await;
         tokio::time::sleep(DEBOUNCE).await;
         // Ownership and the user database change without a signal.
         let _ = tokio::time::timeout(REFRESH, changes.changed()).await;

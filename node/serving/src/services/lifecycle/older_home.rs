@@ -10,19 +10,19 @@ use account::api::open_retry::RETRY_PERIOD;
 use auth::UserRecord;
 use replication::agreement::PeerCopy;
 
-use super::AccountAdminError;
+use super::door::Purpose;
+use super::{AccountAdminError, Lifecycle};
 use crate::accounts::Account;
 use crate::accounts::accept_loss::LossAction;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::REFRESH;
-use crate::services::Services;
 use crate::volume::io_pool::{IoClass, Whose};
 
 /// How long a caller waits for a refill that another has started.
 const OTHER_CALLER_WAIT: Duration = Duration::from_secs(5);
 const REPLACED: &str = "this account is being recovered: log in again";
 
-impl Services {
+impl Lifecycle {
     /// What the reachable peers have of an account that is offline.
     pub async fn peer_copy(&self, account: &Arc<Account>) -> Result<PeerCopy, AccountError> {
         let offline = Arc::clone(account);
@@ -79,7 +79,7 @@ impl Services {
     /// Prepares one of many accounts for the acceptance of a loss. Fails in an outage, and waits until a stale view
     /// of the volume is ruled out.
     pub async fn confirm_loss(&self, user: &UserRecord) -> Result<(), AccountAdminError> {
-        let account = self.unopened(user).await?;
+        let account = self.open(user, Purpose::Unopened).await?;
         if self.has_lost_home(&account).await? && self.is_in_outage(&account).await? {
             return Err(AccountError::ManyHomesMissing.into());
         }
@@ -105,7 +105,7 @@ impl Services {
             if entry.stored().is_some()
                 && !self.router.is_moving_or_remote(entry.record.id())
                 && let Ok(user) = self.user_of(&entry).await
-                && let Ok(account) = self.unopened(&user).await
+                && let Ok(account) = self.open(&user, Purpose::Unopened).await
                 && self.has_generation(&user, entry.applied)
             {
                 // A failure is reported when the account's turn comes.

@@ -16,10 +16,10 @@ use model::AccountId;
 use model::user::account_id;
 use store::paths::Home;
 
+use super::Lifecycle;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::AccountDirectory;
 use crate::accounts::homes::{journal_scan, old_notes};
-use crate::services::Services;
 use crate::volume::io_pool::{IoClass, Whose};
 
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -38,16 +38,16 @@ enum Known {
 }
 
 /// Never returns.
-pub(super) async fn run(services: &Services, locking: &Locking) {
+pub(super) async fn run(lifecycle: &Lifecycle, locking: &Locking) {
     // A search is repeated only if there is something new to look for.
     let mut not_found = HashMap::new();
-    let mut is_damaged = services.directory.catalog.take_damage();
+    let mut is_damaged = lifecycle.directory.catalog.take_damage();
     loop {
-        let wanted = unplaced(services, locking);
+        let wanted = unplaced(lifecycle, locking);
         let mut pause =
             PAUSE_PER_ACCOUNT.saturating_mul(locking.witness_count().try_into().unwrap_or(u32::MAX));
         if is_damaged || wanted.iter().any(|(id, known)| not_found.get(id) != Some(known)) {
-            match search(services, locking, is_damaged).await {
+            match search(lifecycle, locking, is_damaged).await {
                 Ok(()) => {
                     not_found = wanted;
                     is_damaged = false;
@@ -59,44 +59,44 @@ pub(super) async fn run(services: &Services, locking: &Locking) {
             }
         }
 
-        services.lifecycle.is_searched.send_replace(true);
-        is_damaged |= await_damage(services, pause).await;
+        lifecycle.state.is_searched.send_replace(true);
+        is_damaged |= await_damage(lifecycle, pause).await;
     }
 }
 
 /// Whether the catalog has reported damage. Waits for [`INTERVAL`] at least, and for about `pause` at most.
-async fn await_damage(services: &Services, pause: Duration) -> bool {
+async fn await_damage(lifecycle: &Lifecycle, pause: Duration) -> bool {
     for _ in 0..pause.as_secs().div_ceil(INTERVAL.as_secs()).max(1) {
         tokio::time::sleep(INTERVAL).await;
-        if services.directory.catalog.take_damage() {
+        if lifecycle.directory.catalog.take_damage() {
             return true;
         }
     }
     false
 }
 
-impl Services {
+impl Lifecycle {
     /// Waits for the first search, before which the catalog may lack accounts.
     pub async fn searched_homes(&self) {
-        let _ = self.lifecycle.is_searched.subscribe().wait_for(|is_searched| *is_searched).await;
+        let _ = self.state.is_searched.subscribe().wait_for(|is_searched| *is_searched).await;
     }
 
     /// An unknown name may belong to a renamed account that the search has yet to find.
-    pub(in crate::services) async fn wait_for_search(&self, id: AccountId) -> Result<(), AccountError> {
-        if *self.lifecycle.is_searched.borrow() || self.registry.has_witness(id).await? {
+    pub(super) async fn wait_for_search(&self, id: AccountId) -> Result<(), AccountError> {
+        if *self.state.is_searched.borrow() || self.registry.has_witness(id).await? {
             return Ok(());
         }
 
-        let mut searched = self.lifecycle.is_searched.subscribe();
+        let mut searched = self.state.is_searched.subscribe();
         let waited = tokio::time::timeout(SEARCH_WAIT, searched.wait_for(|is_searched| *is_searched)).await;
         waited.map(drop).map_err(|_| AccountError::Rebuilding)
     }
 }
 
-fn unplaced(services: &Services, locking: &Locking) -> HashMap<AccountId, Known> {
+fn unplaced(lifecycle: &Lifecycle, locking: &Locking) -> HashMap<AccountId, Known> {
     let mut accounts = HashMap::new();
     for id in locking.known_subkeys().into_iter().map(AccountId::from_bytes) {
-        let table = services.directory.catalog.read();
+        let table = lifecycle.directory.catalog.read();
         if !table.is_stored(id) {
             accounts.insert(id, if table.get(id).is_some() { Known::Record } else { Known::Nothing });
         }
@@ -104,61 +104,61 @@ fn unplaced(services: &Services, locking: &Locking) -> HashMap<AccountId, Known>
     accounts
 }
 
-async fn search(services: &Services, locking: &Locking, is_damaged: bool) -> Result<()> {
-    services.refresh_catalog().await?;
-    let wanted = unplaced(services, locking);
+async fn search(lifecycle: &Lifecycle, locking: &Locking, is_damaged: bool) -> Result<()> {
+    lifecycle.refresh_catalog().await?;
+    let wanted = unplaced(lifecycle, locking);
     if wanted.is_empty() && !is_damaged {
         return Ok(());
     }
 
-    let directory = Arc::clone(&services.directory);
-    let root = services.homes.root().to_owned();
+    let directory = Arc::clone(&lifecycle.directory);
+    let root = lifecycle.homes.root().to_owned();
     let read = move || old_notes::recorded_users(&*directory.fs, &root);
-    let mut names = services.threads.run(Whose::Node, IoClass::Site, read).await??;
+    let mut names = lifecycle.threads.run(Whose::Node, IoClass::Site, read).await??;
     names.extend(
-        wanted.keys().filter_map(|id| Some(services.directory.catalog.read().get(*id)?.user().clone())),
+        wanted.keys().filter_map(|id| Some(lifecycle.directory.catalog.read().get(*id)?.user().clone())),
     );
 
     // Without a listing, the tree still has most homes.
-    let listed = services.auth.users().await;
+    let listed = lifecycle.auth.users().await;
     let is_unplaced =
-        |key: &UserName| is_damaged || !services.directory.catalog.read().is_stored(account_id(key));
+        |key: &UserName| is_damaged || !lifecycle.directory.catalog.read().is_stored(account_id(key));
     names.extend(listed.iter().flatten().filter(|one| is_unplaced(&one.account)).map(|one| one.user.clone()));
     for batch in names.chunks(BATCH) {
-        search_users(services, batch).await?;
+        search_users(lifecycle, batch).await?;
     }
 
-    let left = unplaced(services, locking);
+    let left = unplaced(lifecycle, locking);
     // A user who owns a directory could put any journal into it.
-    if (is_damaged || !left.is_empty()) && !services.directory.owners.is_per_user() {
-        let directory = Arc::clone(&services.directory);
-        let root = services.homes.root().to_owned();
-        services
+    if (is_damaged || !left.is_empty()) && !lifecycle.directory.owners.is_per_user() {
+        let directory = Arc::clone(&lifecycle.directory);
+        let root = lifecycle.homes.root().to_owned();
+        lifecycle
             .threads
             .run(Whose::Node, IoClass::Site, move || search_tree(&directory, &root, names, &left))
             .await??;
     }
 
-    let missing = unplaced(services, locking).len();
+    let missing = unplaced(lifecycle, locking).len();
     tracing::info!(searched = wanted.len(), missing, "the account catalog was completed from the homes");
     if missing > 0 {
-        services.auth.check_readable().await?;
+        lifecycle.auth.check_readable().await?;
     }
     Ok(())
 }
 
-async fn search_users(services: &Services, names: &[UserName]) -> Result<()> {
+async fn search_users(lifecycle: &Lifecycle, names: &[UserName]) -> Result<()> {
     let mut users = Vec::new();
     for name in names {
         // One broken entry must not hide the others.
-        if let Ok(Some(user)) = services.auth.lookup(name.as_str()).await
-            && let Ok(home) = services.homes.home(&user)
+        if let Ok(Some(user)) = lifecycle.auth.lookup(name.as_str()).await
+            && let Ok(home) = lifecycle.homes.home(&user)
         {
             users.push((home, user));
         }
     }
 
-    let directory = Arc::clone(&services.directory);
+    let directory = Arc::clone(&lifecycle.directory);
     let read = move || {
         let found = users.iter().filter_map(|(home, user)| {
             identify(&directory, home, Some(user), &|id| {
@@ -167,7 +167,7 @@ async fn search_users(services: &Services, names: &[UserName]) -> Result<()> {
         });
         directory.commit(found.collect())
     };
-    Ok(services.threads.run(Whose::Node, IoClass::Site, read).await??)
+    Ok(lifecycle.threads.run(Whose::Node, IoClass::Site, read).await??)
 }
 
 /// Blocking.

@@ -11,12 +11,12 @@ use auth::{UserName, UserRecord};
 use catalog::{Entry, NamingCause};
 use model::user::account_id;
 
-use super::{AccountAdminError, DEBOUNCE};
+use super::{AccountAdminError, DEBOUNCE, Lifecycle};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::claims::HeldPlace;
 use crate::accounts::homes::relocation::Move;
-use crate::services::{RENAMED, Services};
+use crate::services::RENAMED;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -39,7 +39,7 @@ pub enum Relocated {
     Failed(AccountError),
 }
 
-impl Services {
+impl Lifecycle {
     /// The keys of the accounts for which [`Self::relocate`] may have something to do.
     pub async fn unfinished_renames(&self) -> Result<HashSet<UserName>, AccountAdminError> {
         self.refresh_catalog().await?;
@@ -69,7 +69,7 @@ impl Services {
     /// Finishes the rename of an account that this node owns, even if its user has left. Afterwards none of its mail
     /// depends on the directory of a former name.
     pub async fn relocate(&self, key: &UserName) -> Result<Relocated, AccountAdminError> {
-        let services = self.lifecycle.services.upgrade().ok_or(AccountError::Stopping)?;
+        let lifecycle = self.clone();
         let record = self.directory.catalog.read().entry(key).record;
         // That account may be in the new home.
         if let Some(NamingCause::Renamed { replaces, .. }) = record.namings.last().map(|naming| &naming.cause)
@@ -81,7 +81,7 @@ impl Services {
 
         let own = key.clone();
         // The account would stay closed if this were cancelled.
-        let task = tokio::spawn(async move { services.finish_rename(&own, Trigger::Command).await });
+        let task = tokio::spawn(async move { lifecycle.finish_rename(&own, Trigger::Command).await });
         let outcome = task.await.map_err(AccountError::from)??;
 
         for successor in record.successor_keys() {

@@ -12,11 +12,11 @@ use futures::future::BoxFuture;
 use model::user::account_id;
 use replication::AUDIT;
 
-use super::AccountAdminError;
+use super::door::Purpose;
 use super::interim::is_recent;
+use super::{AccountAdminError, Lifecycle};
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::relocation::Move;
-use crate::services::Services;
 use crate::time;
 
 /// The user database is polled for a new name after this fraction of the rename's age.
@@ -33,13 +33,13 @@ pub(super) struct WatchedRename {
     pub(super) refused: Vec<Move>,
 }
 
-impl Services {
+impl Lifecycle {
     pub(super) fn watched<T>(
         &self,
         record: &AccountRecord,
         access: impl FnOnce(&mut WatchedRename) -> T,
     ) -> T {
-        let mut renames = self.lifecycle.renames.lock();
+        let mut renames = self.state.renames.lock();
         let watched = renames.entry(record.key.clone()).or_default();
         if watched.named_at_us != record.named_at_us() {
             *watched = WatchedRename { named_at_us: record.named_at_us(), ..WatchedRename::default() };
@@ -77,7 +77,7 @@ impl Services {
 
     /// Whether a place that has not followed its rename needs an operator. Until then, the user database may lack the name.
     pub(super) fn is_move_overdue(&self, entry: &Entry) -> bool {
-        let renames = self.lifecycle.renames.lock();
+        let renames = self.state.renames.lock();
         !entry.is_rename_pending()
             || renames.get(&entry.record.key).is_some_and(|watched| !watched.refused.is_empty())
             || !is_recent(&entry.record)
@@ -86,7 +86,7 @@ impl Services {
     /// Forgets the renames that need no more attention.
     pub(super) fn forget_finished_renames(&self) {
         let table = self.directory.catalog.read();
-        self.lifecycle.renames.lock().retain(|key, _| {
+        self.state.renames.lock().retain(|key, _| {
             let entry = table.entry(key);
             entry.is_rename_pending() || entry.record.interim_mail().is_some()
         });
@@ -127,7 +127,7 @@ impl Services {
         }
 
         // A wrong user database at this site must not merge accounts that the other sites keep apart.
-        let account = self.open_generation(local, own.applied).await?;
+        let account = self.open(local, Purpose::Generation(own.applied)).await?;
         let status = account.sync_status().await.map_err(AccountError::from)?;
         if status.version.iter().any(|(replica, _)| replica.site() != self.registry.site()) {
             return Ok(());

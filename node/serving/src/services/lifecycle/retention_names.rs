@@ -2,29 +2,29 @@
 
 use std::time::Duration;
 
-use crate::services::Services;
+use super::Lifecycle;
 
 /// A name can become an alias at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
-pub(super) async fn run(services: &Services) {
-    services.searched_homes().await;
+pub(super) async fn run(lifecycle: &Lifecycle) {
+    lifecycle.searched_homes().await;
     loop {
-        for rule in &services.registry.storage().retention {
+        for rule in &lifecycle.registry.storage().retention {
             for name in rule.users.iter().filter(|name| !name.contains(['*', '?', '!'])) {
-                check(services, name.trim(), rule.keep.length).await;
+                check(lifecycle, name.trim(), rule.keep.length).await;
             }
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn check(services: &Services, name: &str, keep: Duration) {
-    let Ok(Some(found)) = services.auth.lookup(name).await else { return };
-    let generation = services.directory.catalog.read().entry(&found.account).record.generation();
-    let names = services.directory.names_of(&found.account, generation, found.user.as_str());
+async fn check(lifecycle: &Lifecycle, name: &str, keep: Duration) {
+    let Ok(Some(found)) = lifecycle.auth.lookup(name).await else { return };
+    let generation = lifecycle.directory.catalog.read().entry(&found.account).record.generation();
+    let names = lifecycle.directory.names_of(&found.account, generation, found.user.as_str());
 
-    if !names.contains(&name.to_ascii_lowercase()) && services.registry.storage().retention_of(&names) < keep
+    if !names.contains(&name.to_ascii_lowercase()) && lifecycle.registry.storage().retention_of(&names) < keep
     {
         tracing::warn!(
             alias = name,

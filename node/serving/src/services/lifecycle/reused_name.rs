@@ -7,17 +7,16 @@ use std::sync::Arc;
 
 use catalog::Entry;
 
-use super::AccountAdminError;
+use super::{AccountAdminError, Lifecycle};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::relocation::is_vacant;
-use crate::services::Services;
 use crate::volume::io_pool::{IoClass, Whose};
 
 /// An account that was created this soon after a deletion may have been opened for the former user.
 const REOPENED_WITHIN_US: u64 = 24 * 3600 * 1_000_000;
 
-impl Services {
+impl Lifecycle {
     /// Moves such an account to the home in which it has failed to open. Returns whether to open it again.
     pub(super) async fn move_to_next_user(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
         let entry = self.directory.catalog.read().entry(&account.key);

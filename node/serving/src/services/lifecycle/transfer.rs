@@ -18,14 +18,14 @@ use model::user::{KEPT_MARK, account_id};
 use model::{AccountId, AccountState, Flag, MailboxId, MailboxName};
 use replication::AUDIT;
 
-use super::{AccountAdminError, DEBOUNCE};
+use super::door::Purpose;
+use super::{AccountAdminError, DEBOUNCE, Lifecycle};
 use crate::accounts::Account;
 use crate::accounts::admission::rollback_check::IfArriving;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::REFRESH;
 use crate::accounts::homes::resolve::KEPT_HOMES;
 use crate::accounts::removal::queue::{QueuedMessage, Transfer, TransferTarget};
-use crate::services::Services;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -33,16 +33,16 @@ const BATCH_MESSAGES: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Never returns. A deletion changes the catalog after it has queued its mail, so an empty queue is not polled.
-pub(super) async fn run(services: &Services) {
-    let mut changes = services.directory.catalog.changes();
+pub(super) async fn run(lifecycle: &Lifecycle) {
+    let mut changes = lifecycle.directory.catalog.changes();
     let mut logged = HashSet::new();
     loop {
-        let listed = services.list_transfers().await;
+        let listed = lifecycle.list_transfers().await;
         let is_drained = listed.as_ref().is_ok_and(Vec::is_empty);
-        *services.lifecycle.drained.lock() = is_drained.then(|| changes.clone());
+        *lifecycle.state.drained.lock() = is_drained.then(|| changes.clone());
 
         for transfer in listed.iter().flatten() {
-            if let Err(error) = services.import_transfer(transfer).await
+            if let Err(error) = lifecycle.import_transfer(transfer).await
                 && logged.insert(transfer.directory.clone())
             {
                 let queued_in = transfer.directory.display();
@@ -56,18 +56,13 @@ pub(super) async fn run(services: &Services) {
     }
 }
 
-impl Services {
+impl Lifecycle {
     /// Whether a deleted account may have mail that is in no other account yet, and so does not replicate.
     pub fn may_have_mail_in_transit(&self) -> bool {
         let table = self.directory.catalog.read();
         let mut pending = table.pending().iter().filter_map(|id| table.get(*id));
         pending.any(|entry| entry.is_deletion_pending())
-            || self
-                .lifecycle
-                .drained
-                .lock()
-                .as_ref()
-                .is_none_or(|changes| changes.has_changed().unwrap_or(true))
+            || self.state.drained.lock().as_ref().is_none_or(|changes| changes.has_changed().unwrap_or(true))
     }
 
     pub(super) async fn list_transfers(&self) -> Result<Vec<Transfer>, AccountAdminError> {
@@ -146,7 +141,7 @@ impl Services {
             user.home = Some(Path::new(KEPT_HOMES).join(into.key.as_str()));
         }
 
-        let account = self.open_generation(&user, into.generation).await?;
+        let account = self.open(&user, Purpose::Generation(into.generation)).await?;
         account.agree_on_mailboxes(IfArriving::Proceed).await?;
         if account.generation() != into.generation {
             return Err(AccountError::Deleted.into());

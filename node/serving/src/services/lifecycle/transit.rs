@@ -7,35 +7,36 @@ use catalog::AccountRef;
 use model::AccountId;
 use model::user::account_id;
 
+use super::Lifecycle;
+use super::door::Purpose;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
-use crate::services::Services;
 use crate::volume::io_pool::{IoClass, Whose};
 
 const MOVING: &str = "the account is moving to another server";
 
 /// Logins and deliveries are deferred at this node until this is dropped.
 pub struct InTransit<'a> {
-    services: &'a Services,
+    lifecycle: &'a Lifecycle,
     account: AccountId,
 }
 
 impl Drop for InTransit<'_> {
     fn drop(&mut self) {
-        self.services.lifecycle.in_transit.lock().remove(&self.account);
+        self.lifecycle.state.in_transit.lock().remove(&self.account);
     }
 }
 
-impl Services {
+impl Lifecycle {
     /// Returns once no client can change the account any more. It then needs a new handle.
     pub async fn begin_transit(&self, user: &UserRecord) -> Result<InTransit<'_>, AccountError> {
         let id = account_id(&user.account);
-        if !self.lifecycle.in_transit.lock().insert(id) {
+        if !self.state.in_transit.lock().insert(id) {
             return Err(AccountError::InTransit);
         }
-        let transit = InTransit { services: self, account: id };
+        let transit = InTransit { lifecycle: self, account: id };
 
-        let account = self.unopened(user).await?;
+        let account = self.open(user, Purpose::Unopened).await?;
         self.sessions.kick(&account.user, MOVING);
         let registry = Arc::clone(&self.registry);
         // The account would stay closed if this were cancelled.
@@ -76,11 +77,7 @@ impl Services {
         record.is_handed_back() || self.check_not_in_transit(record.id()).is_err()
     }
 
-    pub(in crate::services) fn check_not_in_transit(&self, account: AccountId) -> Result<(), AccountError> {
-        if self.lifecycle.in_transit.lock().contains(&account) {
-            Err(AccountError::InTransit)
-        } else {
-            Ok(())
-        }
+    pub(super) fn check_not_in_transit(&self, account: AccountId) -> Result<(), AccountError> {
+        if self.state.in_transit.lock().contains(&account) { Err(AccountError::InTransit) } else { Ok(()) }
     }
 }

@@ -11,10 +11,10 @@ use model::AccountId;
 use model::user::account_id;
 use nfs_compat::{EntryKind, Fs};
 
-use super::AccountAdminError;
+use super::door::Purpose;
+use super::{AccountAdminError, Lifecycle};
 use crate::accounts::homes::foreign_store::ForeignStore;
 use crate::pool::Urgency;
-use crate::services::Services;
 use crate::volume::io_pool::{IoClass, Whose};
 
 /// Accounts change their owners most often just after a start, so the interval doubles from round to round.
@@ -26,28 +26,30 @@ const MESSAGE_DIRECTORIES: [&str; 4] = ["cur", "new", "tmp", "storage"];
 const DEPTH_MAX: u32 = 16;
 
 /// Never returns.
-pub(super) async fn run(services: &Services) {
-    if services.sharing.prefix.is_none() || services.registry.storage().adoption == Adoption::Manual {
+pub(super) async fn run(lifecycle: &Lifecycle) {
+    if lifecycle.registry.context().sharing.prefix.is_none()
+        || lifecycle.registry.storage().adoption == Adoption::Manual
+    {
         return std::future::pending().await;
     }
-    services.searched_homes().await;
+    lifecycle.searched_homes().await;
 
     let mut examined: HashSet<AccountId> = HashSet::new();
     let mut interval = INTERVAL_MIN;
     loop {
         tokio::time::sleep(interval).await;
-        let users = services.auth.users().await.unwrap_or_default();
+        let users = lifecycle.auth.users().await.unwrap_or_default();
         let least = PAUSE_PER_USER.saturating_mul(users.len().try_into().unwrap_or(u32::MAX));
         interval = (interval * 2).max(least).min(INTERVAL_MAX);
 
         for listed in users {
             tokio::task::coop::consume_budget().await;
             let id = account_id(&listed.account);
-            let is_known = examined.contains(&id) || services.directory.catalog.read().get(id).is_some();
-            if is_known || services.router.is_moving_or_remote(id) {
+            let is_known = examined.contains(&id) || lifecycle.directory.catalog.read().get(id).is_some();
+            if is_known || lifecycle.router.is_moving_or_remote(id) {
                 continue;
             }
-            match Urgency::Bulk.scope(services.adopt_if_sharing(&listed)).await {
+            match Urgency::Bulk.scope(lifecycle.adopt_if_sharing(&listed)).await {
                 Ok(()) => drop(examined.insert(id)),
                 Err(error) => {
                     tracing::debug!(user = listed.user.as_str(), %error, "cannot look for shared mailboxes; will retry")
@@ -57,24 +59,24 @@ pub(super) async fn run(services: &Services) {
     }
 }
 
-impl Services {
+impl Lifecycle {
     async fn adopt_if_sharing(&self, listed: &ListedUser) -> Result<(), AccountAdminError> {
         let Some(user) = self.auth.lookup(listed.user.as_str()).await? else { return Ok(()) };
         let location = self.homes.location(&user)?;
         let default = self.registry.default_location().cloned();
-        let fs = self.fs_of(&user);
+        let fs = self.directory.account_fs(account_id(&user.account), user.user.as_str(), &location.home);
         let name = user.user.clone();
         let is_sharing = self.threads.run(Whose::Node, IoClass::Background, move || {
             Ok::<_, AccountAdminError>(
-                match location.foreign_store(&*fs, default.as_ref(), name.as_str())? {
-                    Some(ForeignStore::InPlace(store)) => has_acl(&*fs, &store.root, DEPTH_MAX)?,
+                match location.foreign_store(&fs, default.as_ref(), name.as_str())? {
+                    Some(ForeignStore::InPlace(store)) => has_acl(&fs, &store.root, DEPTH_MAX)?,
                     Some(ForeignStore::Mbox(_)) | None => false,
                 },
             )
         });
 
         if is_sharing.await?? {
-            self.open_generation(&user, 0).await?;
+            self.open(&user, Purpose::Generation(0)).await?;
         }
         Ok(())
     }

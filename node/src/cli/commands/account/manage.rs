@@ -207,7 +207,7 @@ pub(super) async fn relocate(context: &Context, args: &RelocateArgs) -> Result<E
     let directory = &services.directory;
     let mut chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     if chosen.many && context.forwarded().is_none() {
-        let due: HashSet<_> = services.unfinished_renames().await.map_err(AdminError::try_again)?;
+        let due: HashSet<_> = services.lifecycle.unfinished_renames().await.map_err(AdminError::try_again)?;
         chosen.users.retain(|user| due.contains(user.account()));
         // An account that waits for another's home comes after that one.
         chosen.users.sort_by_cached_key(|user: &SelectedUser| {

@@ -63,7 +63,13 @@ pub(super) async fn restored(context: &Context, users: &AffectedUsers) -> Result
     let step = |record: UserRecord| {
         async move {
             if many {
-                context.running.services.confirm_loss(&record).await.map_err(AdminError::try_again)?;
+                context
+                    .running
+                    .services
+                    .lifecycle
+                    .confirm_loss(&record)
+                    .await
+                    .map_err(AdminError::try_again)?;
             }
             let text = format!("{}: UIDs go on above all that were given since the backup\n", record.user);
             let reply = MarkRestored.run(context, &record.into()).await?;
@@ -104,7 +110,13 @@ pub(super) async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<
                 LossReply { user: record.user.to_string(), ..LossReply::default() }
             } else if args.yes {
                 if many {
-                    context.running.services.confirm_loss(&record).await.map_err(AdminError::try_again)?;
+                    context
+                        .running
+                        .services
+                        .lifecycle
+                        .confirm_loss(&record)
+                        .await
+                        .map_err(AdminError::try_again)?;
                 }
                 AcceptLoss.run(context, &record.into()).await?
             } else {

@@ -41,7 +41,7 @@ pub(super) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
 
     let awaiting_mail = std::mem::take(&mut *awaiting_mail.lock());
     for account in awaiting_mail {
-        let is_added = context.running.services.wait_for_transfers(account, TRANSFER_WAIT).await;
+        let is_added = context.running.services.lifecycle.wait_for_transfers(account, TRANSFER_WAIT).await;
         if !is_added.map_err(AdminError::try_again)? {
             return Err(AdminError::try_again("the mail that only Roost had is still being added"));
         }
@@ -54,7 +54,7 @@ pub(super) async fn dovecots_use(
     context: &Context,
     record: &UserRecord,
 ) -> Result<Option<DovecotsUse>, AdminError> {
-    let account = context.running.services.handle_of(record).map_err(failure)?;
+    let account = context.running.services.lifecycle.handle_of(record).map_err(failure)?;
     let look = |account: &Account| {
         let home = Home::recognise(&*account.fs, account.home())?;
         home.has_journal(&*account.fs)?.then(|| account.dovecots_use(&home)).transpose()
@@ -91,7 +91,7 @@ async fn adopt(
 
     // New mail must wait until the UIDs that Roost has given out before are skipped.
     let transit = match retaken {
-        Some(_) => Some(services.begin_transit(record).await.map_err(failure)?),
+        Some(_) => Some(services.lifecycle.begin_transit(record).await.map_err(failure)?),
         None => None,
     };
     let _permitted = permit(context, record).await?;
@@ -131,8 +131,11 @@ async fn retake(context: &Context, record: &UserRecord) -> Result<Option<Retaken
     }
 
     let spool = Arc::clone(&services.spool);
-    let retaken =
-        services.while_closed(record, move |account| account.retake(&spool)).await.map_err(failure)?;
+    let retaken = services
+        .lifecycle
+        .while_closed(record, move |account| account.retake(&spool))
+        .await
+        .map_err(failure)?;
     context.running.replicator.announce(&record.account).await;
     Ok(retaken)
 }

@@ -33,6 +33,7 @@ use crate::cli::paths::{absolute_argument, normalize};
 use crate::cli::select_users::{UserPosition, UserSelector};
 use crate::cli::table::table;
 use crate::cli::target::CommandTarget;
+use crate::services::Purpose;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -185,7 +186,8 @@ async fn is_refused(context: &Context, record: &UserRecord) -> Result<bool, Admi
 
 /// Copies the store of a user who was handed back. New mail would take UIDs that the store has, so clients wait.
 async fn take_back(context: &Context, args: &AdoptArgs, record: &UserRecord) -> Result<Exit, AdminError> {
-    let _transit = context.running.services.begin_transit(record).await.map_err(AdminError::try_again)?;
+    let _transit =
+        context.running.services.lifecycle.begin_transit(record).await.map_err(AdminError::try_again)?;
     let _permitted = permit(context, record).await?;
     dsync::copy_store(context, args.user(), args.path()).await
 }
@@ -226,7 +228,7 @@ async fn copy_again(
 
 /// Lets the account take its store over, whatever `mail.adopt` says. That lasts while the result is kept.
 async fn permit(context: &Context, record: &UserRecord) -> Result<Arc<Account>, AdminError> {
-    let account = context.running.services.unopened(record).await;
+    let account = context.running.services.open(record, Purpose::Unopened).await;
     let account = account.map_err(|why| AdminError::try_again(why).for_user(record.user.as_str()))?;
     // A hand-back may have been interrupted before its export was in place.
     on_files(context, &account, |account| Ok(account.install_handover()?)).await?;
@@ -297,7 +299,7 @@ fn describe(
 
 /// Opens the account, which adopts the store, and reports progress.
 async fn open_with_progress(context: &Context, record: UserRecord, total: u64) -> Result<(), AdminError> {
-    let account = context.running.services.unopened(&record).await;
+    let account = context.running.services.open(&record, Purpose::Unopened).await;
     let user = record.user.as_str();
     let account = account.map_err(|why| AdminError::try_again(format!("{user}: {why}")))?;
     let mut opening = pin!(context.open(&record));

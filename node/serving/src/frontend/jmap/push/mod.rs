@@ -76,7 +76,7 @@ impl Pusher {
         });
 
         let sender = Arc::clone(&pusher);
-        let queue = Arc::clone(&services.pushes);
+        let queue = services.registry.context().pushes.clone().unwrap_or_default();
         tokio::spawn(async move {
             loop {
                 for account in queue.next().await {

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use config::Config;
+use jobs::{Job, Next, Trigger};
 use nfs_compat::{EntryKind, Fs, Result, publish};
 use store::volume_io::IoClass;
-use tokio::sync::watch;
 
 use crate::host::Host;
 use crate::replicator::Replicator;
@@ -89,24 +90,32 @@ impl Replicator {
 }
 
 /// Asks the peers until the refill is over.
-pub(crate) async fn watch(
-    replicator: Arc<Replicator>,
-    host: Arc<dyn Host>,
-    mut ended: watch::Receiver<bool>,
-) {
-    let mut wait = FIRST_WAIT;
-    while replicator.is_refilling()
-        && tokio::time::timeout(wait, ended.wait_for(|ended| *ended)).await.is_err()
-    {
-        wait = POLL_INTERVAL;
-        let is_complete = replicator.have_peers_sent_all().await;
+pub(crate) struct WatchRefill {
+    pub(crate) replicator: Arc<Replicator>,
+    pub(crate) host: Arc<dyn Host>,
+}
 
-        let replicator = Arc::clone(&replicator);
+#[async_trait]
+impl Job for WatchRefill {
+    fn name(&self) -> String {
+        "follow the refill from the peer sites".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(POLL_INTERVAL).first_after(FIRST_WAIT)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        if !self.replicator.is_refilling() {
+            return Ok(Next::Never);
+        }
+        let is_complete = self.replicator.have_peers_sent_all().await;
+
+        let replicator = Arc::clone(&self.replicator);
         let update = move || {
             if is_complete { replicator.end_refill("its peers") } else { replicator.load_refill_state() }
         };
-        if let Ok(Err(error)) = host.volume().run(IoClass::Command, update).await {
-            tracing::debug!(%error, "cannot update the state of the refill; it will be retried");
-        }
+        self.host.volume().run(IoClass::Command, update).await??;
+        Ok(Next::OnTrigger)
     }
 }

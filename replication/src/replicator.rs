@@ -41,10 +41,13 @@ use crate::exchange::{CatalogExchange, pull, push};
 use crate::host::{GenerationId, Host, Replica};
 use crate::metrics::{PeerMetrics, ReplicationMetrics};
 use crate::peer::clock::PeerClock;
+use crate::peer::lag::MeasureLag;
 use crate::peer::list::PeerList;
 use crate::peer::policy::PeerPolicy;
 use crate::peer::restart_check::RestartCheck;
+use crate::receive::missing_bodies::WatchPendingBodies;
 use crate::receive::removal_guard::GuardedAccounts;
+use crate::refill::WatchRefill;
 use crate::send::acked::AckedPositions;
 use crate::send::catch_up::CatchUpProgress;
 use crate::send::scheduler::SendScheduler;
@@ -509,35 +512,34 @@ impl Replicator {
 
     /// Like [`Self::start`], for peers that were added while the node serves. They have nothing that logins would
     /// have to wait for, and lack all accounts.
-    pub fn start_added(self: &Arc<Self>, host: Arc<dyn Host>, ended: &watch::Receiver<bool>) {
+    pub fn start_added(self: &Arc<Self>, host: Arc<dyn Host>, jobs: &jobs::Runner) {
         for peer in self.peers.iter().filter(|peer| !peer.is_started.load(Ordering::Relaxed)) {
             peer.exchange.gate.open();
         }
-        self.start(host, ended);
+        self.start(host, jobs);
     }
 
-    /// Starts the replication tasks that do not run yet. They run until `ended` is set.
-    pub fn start(self: &Arc<Self>, host: Arc<dyn Host>, ended: &watch::Receiver<bool>) {
+    /// Starts the replication jobs that do not run yet. A peer's jobs end when it is removed.
+    pub fn start(self: &Arc<Self>, host: Arc<dyn Host>, jobs: &jobs::Runner) {
         if self.peers.is_empty() {
             return;
         }
         let host = Arc::clone(self.host.get_or_init(|| host));
 
         for peer in self.peers.iter().filter(|peer| !peer.is_started.swap(true, Ordering::Relaxed)) {
+            let jobs = jobs.until(peer.removed.subscribe());
+            let pulse = Arc::clone(peer).keep_pulse(Arc::clone(self));
+            jobs.on(self.control.clone()).keep(format!("keep the pulse of site {}", peer.name), pulse);
+            jobs.start(MeasureLag { replicator: Arc::clone(self), peer: Arc::clone(peer) });
+
             let replicator = Arc::clone(self);
             let peer = Arc::clone(peer);
-            let mut ended = ended.clone();
-            let mut removed = peer.removed.subscribe();
             let host = Arc::clone(&host);
-            self.control.spawn(Arc::clone(&peer).keep_pulse(Arc::clone(&replicator), ended.clone()));
-            tokio::spawn(Arc::clone(&peer).watch_lag(Arc::clone(&replicator), ended.clone()));
-            tokio::spawn(async move {
+            jobs.keep(format!("exchange heartbeats and catalogs with site {}", peer.name), async move {
                 tokio::select! {
                     () = crate::peer::heartbeat::heartbeat_loop(&replicator, &peer) => {}
                     () = pull::run(&*host, &peer) => {}
                     () = push::run(&replicator, &*host, &peer) => {}
-                    _ = ended.wait_for(|ended| *ended) => {}
-                    _ = removed.wait_for(|removed| *removed) => {}
                 }
             });
         }
@@ -545,9 +547,9 @@ impl Replicator {
         if self.is_started.swap(true, Ordering::Relaxed) {
             return;
         }
-        tokio::spawn(crate::receive::missing_bodies::watch(Arc::clone(&host), ended.clone()));
-        tokio::spawn(crate::refill::watch(Arc::clone(self), host, ended.clone()));
-        tokio::spawn(crate::send::catch_up::run(Arc::clone(self), ended.clone()));
+        jobs.start(WatchPendingBodies { host: Arc::clone(&host), is_told: false });
+        jobs.start(WatchRefill { replicator: Arc::clone(self), host: Arc::clone(&host) });
+        jobs.keep("scan for unreplicated changes".into(), crate::send::catch_up::run(Arc::clone(self), host));
     }
 
     /// Builds a heartbeat with this site's identity and current time.

@@ -12,7 +12,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use config::Config;
+use jobs::{Job, Next, Trigger};
 use nfs_compat::{Fs, Result, publish};
 use store::volume_io::IoClass;
 use tokio::sync::watch;
@@ -106,33 +108,42 @@ impl Standby {
     }
 }
 
-/// Polls the marker file until shutdown, and closes sessions when the site's role changes.
-pub async fn watch_promotion(host: Arc<dyn Host>, mut ended: watch::Receiver<bool>) {
-    if !host.standby().is_configured() {
-        return;
+/// Polls the marker file, and closes sessions when the site's role changes. A session's access mode is fixed at login.
+pub struct WatchPromotion {
+    host: Arc<dyn Host>,
+    stood_by: bool,
+}
+
+impl WatchPromotion {
+    pub fn new(host: Arc<dyn Host>) -> Self {
+        Self { stood_by: host.standby().reason().is_some(), host }
+    }
+}
+
+#[async_trait]
+impl Job for WatchPromotion {
+    fn name(&self) -> String {
+        "look for the standby's promotion".into()
     }
 
-    let mut promoted = host.standby().promoted.subscribe();
-    // A session's access mode is fixed at login, so a role change must close it.
-    let mut stood_by = host.standby().reason().is_some();
-    loop {
+    fn trigger(&self) -> Trigger {
+        Trigger::every(POLL_INTERVAL).or_on(self.host.standby().promoted.subscribe())
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let host = &self.host;
         let standby = Arc::clone(host.standby());
-        if let Err(why) = host.volume().run(IoClass::Command, move || standby.refresh()).await {
-            tracing::debug!(%why, "cannot run the standby promotion check; it will be retried");
-        }
+        let refreshed = host.volume().run(IoClass::Command, move || standby.refresh()).await;
 
         let stands_by = host.standby().reason().is_some();
-        if stands_by && !(stood_by && host.standby().shows_mail) {
+        if stands_by && !(self.stood_by && host.standby().shows_mail) {
             host.disconnect_all(DEMOTED);
-        } else if stood_by && !stands_by {
+        } else if self.stood_by && !stands_by {
             host.disconnect_all(PROMOTION);
         }
-        stood_by = stands_by;
+        self.stood_by = stands_by;
 
-        tokio::select! {
-            _ = promoted.changed() => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            _ = ended.wait_for(|ended| *ended) => return,
-        }
+        refreshed?;
+        Ok(Next::OnTrigger)
     }
 }

@@ -2,10 +2,11 @@
 //! messages appear only from `log.level = "debug"`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use locking::Locking;
-use tokio::sync::watch;
 
 use crate::time;
 use crate::time::format;
@@ -30,29 +31,43 @@ enum ClusterLogLine {
     Bad(String),
 }
 
-/// Logs cluster changes until shutdown.
-pub async fn run(locking: Locking, mut ended: watch::Receiver<bool>) {
-    let mut before = ClusterObservation::default();
-    let mut led_since = time::now();
-    loop {
-        let me = locking.status().node_id;
-        if before.leader != Some(me) {
-            led_since = time::now();
+pub(super) struct LogCluster {
+    locking: Locking,
+    before: ClusterObservation,
+    led_since: Instant,
+}
+
+impl LogCluster {
+    pub(super) fn new(locking: Locking) -> Self {
+        Self { locking, before: ClusterObservation::default(), led_since: time::now() }
+    }
+}
+
+#[async_trait]
+impl Job for LogCluster {
+    fn name(&self) -> String {
+        "log the changes of the cluster".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(POLL_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let me = self.locking.status().node_id;
+        if self.before.leader != Some(me) {
+            self.led_since = time::now();
         }
 
-        let now = observe(&locking, &before, led_since.elapsed());
-        for sentence in describe_changes(&before, &now, me) {
+        let now = observe(&self.locking, &self.before, self.led_since.elapsed());
+        for sentence in describe_changes(&self.before, &now, me) {
             match sentence {
                 ClusterLogLine::Good(text) => tracing::info!("{text}"),
                 ClusterLogLine::Bad(text) => tracing::warn!("{text}"),
             }
         }
-        before = now;
-
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            _ = ended.wait_for(|ended| *ended) => return,
-        }
+        self.before = now;
+        Ok(Next::OnTrigger)
     }
 }
 

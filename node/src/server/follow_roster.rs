@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use async_trait::async_trait;
 use config::Config;
+use jobs::{Job, Next, Trigger};
 use locking::MemberChange;
 use nfs_compat::Fs;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use super::{Misconfigured, peer_listener};
 use crate::context::NodeContext;
@@ -60,41 +61,48 @@ pub(super) fn check_membership(store: &RosterStore, fs: &dyn Fs) -> Result<(), M
     Ok(())
 }
 
-pub(super) async fn run(node: Arc<NodeContext>, ended: watch::Receiver<bool>) {
-    let mut over = ended.clone();
-    tokio::select! {
-        () = refresh(&node) => {}
-        () = apply_changes(&node, &ended) => {}
-        () = admit_members(&node) => {}
-        () = ask_peers(&node) => {}
-        _ = over.wait_for(|ended| *ended) => {}
+pub(super) fn start_jobs(node: &Arc<NodeContext>) {
+    node.jobs.start(RefreshRoster(Arc::clone(node)));
+    node.jobs.start(ApplyRoster(Arc::clone(node)));
+    node.jobs.start(AdmitMembers(Arc::clone(node)));
+    node.jobs.start(AskPeers(Arc::clone(node)));
+}
+
+struct RefreshRoster(Arc<NodeContext>);
+
+#[async_trait]
+impl Job for RefreshRoster {
+    fn name(&self) -> String {
+        "read the site's roster".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(REFRESH_EVERY).first_after(REFRESH_EVERY)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        self.0.refresh_roster().await?;
+        Ok(Next::OnTrigger)
     }
 }
 
-async fn refresh(node: &NodeContext) {
-    let mut last_failure = None;
-    loop {
-        tokio::time::sleep(REFRESH_EVERY).await;
-        let failure = node.refresh_roster().await.err();
-        if let Some(why) = failure.as_ref().filter(|_| failure != last_failure) {
-            tracing::warn!("cannot read the site's roster: {why}");
-        }
-        last_failure = failure;
-    }
-}
+struct ApplyRoster(Arc<NodeContext>);
 
-async fn apply_changes(node: &Arc<NodeContext>, ended: &watch::Receiver<bool>) {
-    let mut changes = node.roster.changes();
-    loop {
-        let roster = changes.borrow_and_update().clone();
-        if let Some(roster) = roster
-            && let Err(error) = apply(node, &roster, ended).await
-        {
-            tracing::error!("cannot apply the site's roster; trying again: {error:#}");
-            tokio::time::sleep(ASK_PEERS_EVERY).await;
-        } else if changes.changed().await.is_err() {
-            return;
+#[async_trait]
+impl Job for ApplyRoster {
+    fn name(&self) -> String {
+        "apply the site's roster".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::on(self.0.roster.changes())
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        if let Some(roster) = self.0.roster.current() {
+            apply(&self.0, &roster).await?;
         }
+        Ok(Next::OnTrigger)
     }
 }
 
@@ -107,7 +115,7 @@ pub(super) fn apply_members(node: &NodeContext) {
     }
 }
 
-async fn apply(node: &Arc<NodeContext>, roster: &Roster, ended: &watch::Receiver<bool>) -> Result<()> {
+async fn apply(node: &Arc<NodeContext>, roster: &Roster) -> Result<()> {
     {
         let _one_at_a_time = TRUST_CHANGE.lock();
         apply_members(node);
@@ -123,7 +131,7 @@ async fn apply(node: &Arc<NodeContext>, roster: &Roster, ended: &watch::Receiver
         replicator.set_peers(&config.replication.site)
     };
     node.services.threads.run(Whose::Node, IoClass::Site, set_peers).await??;
-    node.replicator.start_added(node.clone(), ended);
+    node.replicator.start_added(node.clone(), &node.jobs);
     Ok(())
 }
 
@@ -131,26 +139,33 @@ fn leads(node: &NodeContext) -> bool {
     node.locking.voter().is_leader() && node.locking.may_change()
 }
 
-async fn admit_members(node: &NodeContext) {
-    let mut changes = node.roster.changes();
-    loop {
-        let has_joining = |roster: &Option<Arc<Roster>>| {
-            roster.as_ref().is_some_and(|roster| roster.members.iter().any(|member| member.is_joining))
-        };
-        let Ok(Some(roster)) = changes.wait_for(has_joining).await.map(|roster| roster.clone()) else {
-            return;
-        };
+struct AdmitMembers(Arc<NodeContext>);
 
+#[async_trait]
+impl Job for AdmitMembers {
+    fn name(&self) -> String {
+        "add a joining node".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::on(self.0.roster.changes())
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let node = &self.0;
+        let Some(roster) = node.roster.current() else { return Ok(Next::OnTrigger) };
+
+        let mut outcome = Ok(Next::OnTrigger);
         for member in roster.members.iter().filter(|member| member.is_joining) {
+            outcome = outcome.and(Ok(Next::After(ADMIT_EVERY)));
             if leads(node)
                 && node.locking.voter().is_answering(member.id).await
                 && let Err(error) = admit(node, member).await
             {
-                tracing::warn!(node = member.id, "cannot add a joining node; trying again: {error:#}");
-                tokio::time::sleep(REFRESH_EVERY).await;
+                outcome = Err(error.context(format!("node {}", member.id)));
             }
         }
-        tokio::time::sleep(ADMIT_EVERY).await;
+        outcome
     }
 }
 
@@ -171,10 +186,21 @@ async fn admit(node: &NodeContext, member: &Member) -> Result<()> {
     Ok(())
 }
 
-async fn ask_peers(node: &NodeContext) {
-    loop {
-        tokio::time::sleep(ASK_PEERS_EVERY).await;
-        let Some(roster) = node.roster.current().filter(|_| leads(node)) else { continue };
+struct AskPeers(Arc<NodeContext>);
+
+#[async_trait]
+impl Job for AskPeers {
+    fn name(&self) -> String {
+        "exchange addresses with the peer sites".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(ASK_PEERS_EVERY).first_after(ASK_PEERS_EVERY)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let node = &self.0;
+        let Some(roster) = node.roster.current().filter(|_| leads(node)) else { return Ok(Next::OnTrigger) };
 
         for peer in roster.peer_sites() {
             // An address in the file may be the only one that answers.
@@ -200,5 +226,6 @@ async fn ask_peers(node: &NodeContext) {
                 tracing::debug!(site = peer.name, %why, "cannot record what a peer site has told");
             }
         }
+        Ok(Next::OnTrigger)
     }
 }

@@ -8,7 +8,8 @@
 //!   commands finish. It makes everything durable, completes the write-back and exits with status 0.
 
 pub mod admin;
-pub mod cluster_log;
+mod background;
+mod cluster_log;
 mod control;
 pub mod databases;
 mod deliver_socket;
@@ -48,7 +49,7 @@ use model::SiteId;
 use nfs_compat::{DiskFs, Fs};
 use replication::receive::ChangeReceiver;
 use replication::replicator::Replicator;
-use replication::standby::{self, Standby};
+use replication::standby::Standby;
 use rpc::tls::NodeTls;
 use store::dovecot::StoreKind;
 use store::spool::Spool;
@@ -66,10 +67,10 @@ use crate::accounts::witness::RaftWitness;
 use crate::accounts::{Registry, RegistryContext};
 use crate::budgets::descriptors::FileLimit;
 use crate::cluster::ownership::BucketOwners;
-use crate::cluster::router::{self, OwnershipMap, Router, SingleNodeOwnership};
+use crate::cluster::router::{OwnershipMap, Router, SingleNodeOwnership};
 use crate::cluster::sessions::SessionTable;
 pub use crate::context::NodeContext;
-use crate::context::report::{self, Monitoring};
+use crate::context::report::Monitoring;
 use crate::delivery::Filter;
 use crate::frontend::clients::Frontend;
 use crate::frontend::jmap::JmapService;
@@ -82,7 +83,6 @@ use crate::integrations::hooks::Hooks;
 use crate::integrations::post_login::LoginPrograms;
 use crate::integrations::programs::Programs;
 use crate::pool::Pool;
-use crate::rebalance::{self, drain_idle, evacuate, handover};
 use crate::roster::store::RosterStore;
 use crate::server::peer_listener::PeerHandlers;
 use crate::server::reconfigure::{follow_settings, reload};
@@ -95,20 +95,18 @@ use crate::settings::node_file::NodeFile;
 use crate::settings::running::RunningSettings;
 use crate::telemetry::metrics::Metrics;
 use crate::time;
-use crate::volume::ballast::Ballast;
 use crate::volume::io_pool::IoPool;
 use crate::volume::marks::MarkWriter;
 use crate::volume::metered_fs::MeteredFs;
-use crate::volume::monitor::{self, VolumeMonitor, VolumeProber};
+use crate::volume::monitor::VolumeMonitor;
 use crate::volume::nosync_fs::NoSyncFs;
 use crate::volume::{self, claim::HeldClaim};
 use admin::CommandRunner;
 use join_site::JoiningNode;
 use same_tree::TreeCheck;
 
-/// Interval between checks for accounts with background work.
-const TICK: Duration = Duration::from_secs(1);
-
+/// Interval between attempts to read the user database at the start.
+const USER_DATABASE_POLL: Duration = Duration::from_secs(1);
 /// Time limit for a quota warning's program.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -213,7 +211,6 @@ impl Ownership {
 struct ShutdownPhases {
     stopping: watch::Receiver<bool>,
     closing: watch::Receiver<bool>,
-    ended: watch::Receiver<bool>,
 }
 
 /// A running node and the handles that stop it.
@@ -297,17 +294,13 @@ impl Node {
         let router = Router::new(ownership.owners(&config, &locking), Some(channels), Arc::clone(&metrics));
         time::trusted::resume(&*fs, &config.node.state_dir);
         let pool = Arc::new(Pool::start("account", workers(&config))?);
-        let running = Arc::new(assemble(
-            (config, roster, settings),
-            config_file,
-            metrics,
-            fs,
-            (locking, node_tls, keys, replicator),
-            (router, balances, Monitoring::new(tokens, certificates)),
-            &pool,
-        )?);
+        let configured = Configured { config, config_file, roster, settings, keys };
+        let site = JoinedSite { locking, node_tls, replicator, router, balances };
+        let monitoring = Monitoring::new(tokens, certificates);
+        let jobs = jobs::Runner::new(ended);
+        let running = Arc::new(assemble(configured, site, metrics, fs, monitoring, jobs, &pool)?);
         crate::server::share_volume::prepare(&running).await?;
-        let phases = ShutdownPhases { stopping, closing, ended };
+        let phases = ShutdownPhases { stopping, closing };
         let mut addresses =
             listen(&running, Listeners { protocols, acceptor, mount_stats }, &handlers, &phases)?;
         started.send_replace(Some(Arc::clone(&running)));
@@ -383,7 +376,7 @@ impl ServiceParts {
         let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
         let sessions = Arc::<SessionTable>::default();
         let backups = options::backup::backups(config, keys, spool.encoding())?;
-        let relay = options::sending::start_relay_of_clients(config, keys).map_err(Misconfigured::of)?;
+        let relay = options::sending::relay_of_clients(config, keys).map_err(Misconfigured::of)?;
         let quotas = Arc::new(RwLock::new(options::quotas(config).map_err(Misconfigured::of)?));
 
         let programs = LoginPrograms::new(&config.auth.post_login, config_file);
@@ -429,15 +422,36 @@ impl ServiceParts {
     }
 }
 
-fn assemble(
-    (config, roster, settings): (Config, Arc<RosterStore>, RunningSettings),
+/// What the node has read from its files.
+struct Configured {
+    config: Config,
     config_file: PathBuf,
+    roster: Arc<RosterStore>,
+    settings: RunningSettings,
+    keys: Arc<KeyFiles>,
+}
+
+/// The node's ties to its site and to the peer sites.
+struct JoinedSite {
+    locking: Locking,
+    node_tls: NodeTls,
+    replicator: Arc<Replicator>,
+    router: Router,
+    balances: bool,
+}
+
+fn assemble(
+    configured: Configured,
+    site: JoinedSite,
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
-    (locking, node_tls, keys, replicator): (Locking, NodeTls, Arc<KeyFiles>, Arc<Replicator>),
-    (router, balances, monitoring): (Router, bool, Monitoring),
+    monitoring: Monitoring,
+    jobs: jobs::Runner,
     pool: &Arc<Pool>,
 ) -> Result<NodeContext> {
+    let Configured { config, config_file, roster, settings, keys } = configured;
+    let JoinedSite { locking, node_tls, replicator, router, balances } = site;
+
     let watch = Arc::<VolumeMonitor>::default();
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
     let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory)?;
@@ -497,6 +511,7 @@ fn assemble(
         config_file,
         settings,
         restart: Default::default(),
+        jobs,
         metrics,
         services: services.into_shared(),
         locking,
@@ -535,7 +550,7 @@ fn listen(
     phases: &ShutdownPhases,
 ) -> Result<Vec<(String, SocketAddr)>> {
     let config = &running.config;
-    let ShutdownPhases { stopping, closing, .. } = phases;
+    let ShutdownPhases { stopping, closing } = phases;
     let listeners = ListenerContext::new(
         config,
         &running.name,
@@ -549,7 +564,7 @@ fn listen(
         services: Arc::clone(&running.services),
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
         listeners: ListenerContext { sessions: Arc::clone(&running.services.sessions), ..listeners },
-        jmap: JmapService::start(config, &running.services, push, closing.clone())?,
+        jmap: JmapService::start(config, &running.services, push, closing.clone(), &running.jobs)?,
     });
     admin::connect_app_passwords(running);
 
@@ -573,11 +588,8 @@ fn listen(
     }
 
     let receiving = Arc::new(new_proxy_server(config, &front, closing));
-    tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.local_shared.open()));
-    if config.acl.adopt_owners_subscriptions {
-        let adopted = running.services.lifecycle.adopted_accounts();
-        tokio::spawn(Arc::clone(&running.services).pass_on_subscriptions(adopted));
-    }
+    let shared_sessions = Arc::clone(&receiving).serve_local_shared(running.services.local_shared.open());
+    running.jobs.keep("serve shared mailboxes".into(), shared_sessions);
     handlers.relay.open(receiving);
     handlers.edges.get_or_init(|| edge_service::EdgeService { node: Arc::clone(running), front });
     handlers.admin.open(Arc::clone(running));
@@ -587,70 +599,8 @@ fn listen(
         .replication
         .open(ChangeReceiver { replicator: Arc::downgrade(&running.replicator), host: running.clone() });
 
-    start_tasks(running, sockets.mount_stats, phases)?;
+    background::start(running, sockets.mount_stats, stopping)?;
     Ok(addresses)
-}
-
-fn start_tasks(
-    running: &Arc<NodeContext>,
-    mount_stats: Option<nfs_compat::traffic::MountStats>,
-    ShutdownPhases { stopping, ended, .. }: &ShutdownPhases,
-) -> Result<()> {
-    let config = &running.config;
-    tokio::spawn(crate::services::lifecycle::run(
-        running.services.lifecycle.clone(),
-        running.locking.clone(),
-        ended.clone(),
-    ));
-    running.replicator.start(running.clone(), ended);
-    tokio::spawn(handover::run(Arc::clone(&running.services), ended.clone()));
-    tokio::spawn(drain_idle::run(Arc::clone(&running.services), ended.clone()));
-    tokio::spawn(standby::watch_promotion(running.clone(), ended.clone()));
-    tokio::spawn(router::end_moved(running.services.router.clone(), Arc::clone(&running.services.sessions)));
-    tokio::spawn(tick(Arc::clone(running), ended.clone()));
-
-    let caches = running.config.node.state_dir.join("cache");
-    tokio::spawn(caches::prune_periodically(Arc::clone(&running.fs), caches, ended.clone()));
-    tokio::spawn(time::watch_for_steps(ended.clone()));
-    tokio::spawn(time::trusted::record(
-        Arc::clone(&running.fs),
-        config.node.state_dir.clone(),
-        ended.clone(),
-    ));
-    tokio::spawn(crate::admin::backup::schedule::run(Arc::clone(running), stopping.clone()));
-    tokio::spawn(crate::admin::revocation::follow(Arc::clone(running), ended.clone()));
-    tokio::spawn(report::sample(Arc::clone(running), ended.clone()));
-
-    if running.balances {
-        let locking = running.locking.clone();
-        let metrics = Arc::clone(&running.metrics);
-        tokio::spawn(rebalance::run(locking, metrics, ended.clone()));
-        tokio::spawn(cluster_log::run(running.locking.clone(), ended.clone()));
-        let locking = running.locking.clone();
-        let volume = Arc::clone(&running.volume);
-        tokio::spawn(evacuate::run(locking, volume, config.node.weight));
-    }
-
-    let looker = VolumeProber {
-        thread: Pool::start("volume-watch", 1)?,
-        fs: Arc::clone(&running.fs),
-        root: config.mail.root.clone(),
-        spool: Arc::clone(&running.services.spool),
-        ballast: Arc::new(Ballast::new(&config.mail.root, options::limits(config))),
-        mount_stats: mount_stats.map(Arc::new),
-    };
-    tokio::spawn(monitor::run(Arc::clone(&running.volume), looker, ended.clone()));
-    let registry = Arc::clone(&running.services.registry);
-    tokio::spawn(crate::accounts::admission::suspended::refuse_queued_requests(
-        Arc::clone(&running.volume),
-        registry,
-    ));
-    tokio::spawn(follow_addresses(running.locking.clone(), running.services.router.clone()));
-    if config.can_invite() {
-        tokio::spawn(follow_roster::run(Arc::clone(running), ended.clone()));
-        tokio::spawn(follow_settings::run(Arc::clone(running), ended.clone()));
-    }
-    Ok(())
 }
 
 /// Builds the server for sessions and deliveries proxied from other nodes.
@@ -661,33 +611,6 @@ fn new_proxy_server(config: &Config, front: &Arc<Frontend>, closing: &watch::Rec
         message_bytes_max: config.limits.message_size.0,
         site: config.cluster.site.clone(),
         node: config.node.id,
-    }
-}
-
-async fn tick(running: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
-    let mut interval = tokio::time::interval(TICK);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = interval.tick() => running.services.registry.tick(),
-            _ = ended.wait_for(|ended| *ended) => return,
-        }
-    }
-}
-
-/// Keeps the router's addresses up to date, including those of nodes added by command.
-async fn follow_addresses(locking: Locking, router: Router) {
-    let mut map = locking.map_changes();
-    loop {
-        map.borrow_and_update();
-        for node in locking.nodes() {
-            router.update_address(node.id.0, &node.address);
-        }
-        if map.changed().await.is_err() {
-            return;
-        }
-        // The map changes in bursts, but membership rarely changes.
-        tokio::time::sleep(TICK).await;
     }
 }
 
@@ -709,7 +632,7 @@ async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)
         if !std::mem::replace(&mut is_told, true) {
             tracing::error!("logins and deliveries are deferred until the user database can be read: {why}");
         }
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(USER_DATABASE_POLL).await;
     }
 
     tracing::info!(

@@ -26,7 +26,7 @@ fn edit(node: &InProcessNode, user: &str, edit: EditScript) {
     node.block_on(async {
         let record = services.auth.lookup(user).await.unwrap().unwrap();
         services
-            .open(&record)
+            .open(&record, roost::services::Purpose::Client)
             .await
             .unwrap()
             .request(Request::Change(Change::EditScript(edit)))

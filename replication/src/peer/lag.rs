@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 
 use crate::replicator::{PeerSite, Replicator};
 use crate::status::by_level;
@@ -22,28 +23,32 @@ const LATE_MS: u64 = 60_000;
 const DAY_MS: u64 = 86_400_000;
 const CAUGHT_UP_MS: u64 = 5_000;
 
-impl PeerSite {
-    /// Runs until `ended` is set or the peer is removed.
-    pub(crate) async fn watch_lag(
-        self: Arc<Self>,
-        replicator: Arc<Replicator>,
-        mut ended: watch::Receiver<bool>,
-    ) {
-        let mut removed = self.removed.subscribe();
-        loop {
-            self.update_lag();
-            self.measure_streams(replicator.slot);
-            replicator.prune();
+pub(crate) struct MeasureLag {
+    pub(crate) replicator: Arc<Replicator>,
+    pub(crate) peer: Arc<PeerSite>,
+}
 
-            let pause = PAUSE_PER_STREAM * u32::try_from(self.streams.lock().len()).unwrap_or(u32::MAX);
-            tokio::select! {
-                () = tokio::time::sleep(pause.clamp(INTERVAL_MIN, INTERVAL_MAX)) => {}
-                _ = ended.wait_for(|ended| *ended) => return,
-                _ = removed.wait_for(|removed| *removed) => return,
-            }
-        }
+#[async_trait]
+impl Job for MeasureLag {
+    fn name(&self) -> String {
+        format!("measure the lag of site {}", self.peer.name)
     }
 
+    fn trigger(&self) -> Trigger {
+        Trigger::every(INTERVAL_MIN)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        self.peer.update_lag();
+        self.peer.measure_streams(self.replicator.slot);
+        self.replicator.prune();
+
+        let pause = PAUSE_PER_STREAM * u32::try_from(self.peer.streams.lock().len()).unwrap_or(u32::MAX);
+        Ok(Next::After(pause.clamp(INTERVAL_MIN, INTERVAL_MAX)))
+    }
+}
+
+impl PeerSite {
     /// Updates the lag metrics and logs any lag warnings.
     fn update_lag(&self) {
         let now_ms = time::unix_us() / 1000;

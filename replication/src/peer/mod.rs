@@ -4,7 +4,7 @@ pub mod account_view;
 pub(crate) mod clock;
 pub mod clock_skew;
 pub(crate) mod heartbeat;
-mod lag;
+pub(crate) mod lag;
 pub(crate) mod list;
 pub(crate) mod policy;
 mod pulse;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rpc::replication;
-use tokio::sync::watch;
 
 use super::heartbeat::{HEARTBEAT_INTERVAL, HEARTBEAT_TIMEOUT};
 use crate::replicator::{PeerSite, Replicator};
@@ -22,20 +21,7 @@ const BUSY_MS_MAX: u64 = 30_000;
 
 impl PeerSite {
     /// Runs on the control threads.
-    pub(crate) async fn keep_pulse(
-        self: Arc<Self>,
-        replicator: Arc<Replicator>,
-        mut ended: watch::Receiver<bool>,
-    ) {
-        let mut removed = self.removed.subscribe();
-        tokio::select! {
-            () = self.pulse(&replicator) => {}
-            _ = ended.wait_for(|ended| *ended) => {}
-            _ = removed.wait_for(|removed| *removed) => {}
-        }
-    }
-
-    async fn pulse(&self, replicator: &Replicator) {
+    pub(crate) async fn keep_pulse(self: Arc<Self>, replicator: Arc<Replicator>) {
         let mut up = self.up.subscribe();
         // The connection is opened in advance, because a busy node is slow to accept one.
         while up.wait_for(|up| *up).await.is_ok() {
@@ -45,7 +31,7 @@ impl PeerSite {
             while *up.borrow() {
                 let sent_ms = replicator.now_ms();
                 if !is_connected || sent_ms >= self.last_reply_ms.load(Ordering::Relaxed) + LATE_MS {
-                    let heartbeat = replicator.heartbeat(self);
+                    let heartbeat = replicator.heartbeat(&self);
                     let reply =
                         replication::send_heartbeat(channel.clone(), &heartbeat, HEARTBEAT_TIMEOUT).await;
                     is_connected = reply.is_ok_and(|reply| self.check_identity(&reply).is_ok());

@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use model::ownership::OwnerNode;
-use tokio::sync::watch;
 
 use crate::host::Host;
 use crate::time;
@@ -26,25 +27,35 @@ pub fn longest_pending(host: &dyn Host) -> Option<(String, Duration)> {
 }
 
 /// Logs when bodies become overdue and when none is overdue any longer.
-pub(crate) async fn watch(host: Arc<dyn Host>, mut ended: watch::Receiver<bool>) {
-    let mut is_told = false;
-    loop {
-        let late = longest_pending(&*host).filter(|(_, waited)| *waited > WARN_AFTER);
+pub(crate) struct WatchPendingBodies {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) is_told: bool,
+}
+
+#[async_trait]
+impl Job for WatchPendingBodies {
+    fn name(&self) -> String {
+        "watch for overdue message bodies".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(CHECK_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let late = longest_pending(&*self.host).filter(|(_, waited)| *waited > WARN_AFTER);
         match &late {
-            Some((user, waited)) if !is_told => tracing::warn!(
+            Some((user, waited)) if !self.is_told => tracing::warn!(
                 user,
                 waited_s = waited.as_secs(),
                 "message bodies from a peer site have been pending for more than ten minutes; \
                  clients cannot see those messages. Run `roost verify USER` at the sites that \
                  have them to check that they are readable"
             ),
-            None if is_told => tracing::info!("no message bodies are overdue any longer"),
+            None if self.is_told => tracing::info!("no message bodies are overdue any longer"),
             Some(_) | None => {}
         }
-        is_told = late.is_some();
-        tokio::select! {
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
-            _ = ended.wait_for(|ended| *ended) => return,
-        }
+        self.is_told = late.is_some();
+        Ok(Next::OnTrigger)
     }
 }

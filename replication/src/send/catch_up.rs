@@ -124,13 +124,8 @@ impl Replicator {
     }
 }
 
-pub(crate) async fn run(replicator: Arc<Replicator>, mut ended: watch::Receiver<bool>) {
-    let Some(host) = replicator.host.get().cloned() else { return };
-    let sweep = CatchUpScan { replicator, host, concurrency: Arc::new(Semaphore::new(CONCURRENCY)) };
-    tokio::select! {
-        () = sweep.scan_loop() => {}
-        _ = ended.wait_for(|ended| *ended) => {}
-    }
+pub(crate) async fn run(replicator: Arc<Replicator>, host: Arc<dyn Host>) {
+    CatchUpScan { replicator, host, concurrency: Arc::new(Semaphore::new(CONCURRENCY)) }.scan_loop().await;
 }
 
 struct CatchUpScan {

@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use futures::future::BoxFuture;
+use jobs::{Job, Next, Trigger};
 use locking::{LeaseState, NodeId, Surplus};
 use model::AccountId;
 use model::ownership::OwnerNode;
@@ -344,28 +346,36 @@ impl Router {
     }
 }
 
-/// Signals the sessions whose account changes owner, for the life of the node.
-pub async fn end_moved(router: Router, live: Arc<SessionTable>) {
-    let mut version = router.version();
-    let mut standings = router.lease_changes();
-    loop {
-        // Scan before the first wait too, or changes from before the subscription would be missed.
-        version.borrow_and_update();
-        let may_follow = router.lease_state() == LeaseState::Held;
-        let moved = live.end_moved(may_follow, |account, was| router.has_moved(account, was));
+/// Signals the sessions whose account changes owner.
+pub struct SignalMovedSessions {
+    pub router: Router,
+    pub sessions: Arc<SessionTable>,
+}
+
+#[async_trait]
+impl Job for SignalMovedSessions {
+    fn name(&self) -> String {
+        "signal the sessions of moved accounts".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        let trigger = Trigger::on(self.router.version()).with_rest(DEBOUNCE);
+        match self.router.lease_changes() {
+            Some(changes) => trigger.or_on(changes),
+            None => trigger,
+        }
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let may_follow = self.router.lease_state() == LeaseState::Held;
+        let moved = self.sessions.end_moved(may_follow, |account, was| self.router.has_moved(account, was));
         if moved > 0 {
             tracing::info!(
                 sessions = moved,
                 "accounts have changed owner; their sessions will resume there or end"
             );
         }
-
-        // Ownership changes in bursts, so let one scan cover many changes.
-        tokio::time::sleep(DEBOUNCE).await;
-        tokio::select! {
-            known = version.changed() => if known.is_err() { return },
-            () = lease_changed(standings.as_mut()) => {}
-        }
+        Ok(Next::OnTrigger)
     }
 }
 
@@ -435,9 +445,9 @@ pub(super) mod tests {
         let mut registration = live.register(1, "imap", [127, 0, 0, 1].into(), false);
         registration.bind(account("ada"), OwnerNode::Node(2));
         owners.set(account("ada"), OwnerNode::Unowned);
-        let watching = tokio::spawn(end_moved(router, Arc::clone(&live)));
+        let (_end, ended) = watch::channel(false);
+        jobs::Runner::new(ended).start(SignalMovedSessions { router, sessions: Arc::clone(&live) });
         tokio::time::timeout(Duration::from_secs(10), registration.end.changed()).await.unwrap().unwrap();
         assert!(matches!(registration.take_signal(), crate::cluster::sessions::SessionSignal::Moved));
-        watching.abort();
     }
 }

@@ -6,9 +6,10 @@ pub mod typed;
 
 use std::time::{Duration, Instant, SystemTime};
 
+use async_trait::async_trait;
 use chrono::TimeZone as _;
+use jobs::{Job, Next, Trigger};
 use nix::time::{ClockId, clock_gettime};
-use tokio::sync::watch;
 
 /// Interval between checks for a step of the wall clock.
 const STEP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -59,12 +60,16 @@ fn boot_us() -> u64 {
 }
 
 /// Detects steps of the wall clock by comparing it with the boot clock (R-CK5).
-struct ClockStepDetector {
+pub struct ClockStepDetector {
     wall_us: u64,
     boot_us: u64,
 }
 
 impl ClockStepDetector {
+    pub fn from_now() -> Self {
+        Self { wall_us: unix_us(), boot_us: boot_us() }
+    }
+
     /// Returns the step since the last call in microseconds, if it exceeds the threshold.
     fn check(&mut self, wall_us: u64, boot_us: u64) -> Option<i64> {
         let expected_us = self.wall_us.saturating_add(boot_us.saturating_sub(self.boot_us));
@@ -75,14 +80,18 @@ impl ClockStepDetector {
 }
 
 /// Logs each step of the wall clock. The node still uses the new time, because a step is often a correction.
-pub async fn watch_for_steps(mut ended: watch::Receiver<bool>) {
-    let mut steps = ClockStepDetector { wall_us: unix_us(), boot_us: boot_us() };
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(STEP_CHECK_INTERVAL) => {}
-            _ = ended.wait_for(|ended| *ended) => return,
-        }
-        if let Some(step_us) = steps.check(unix_us(), boot_us()) {
+#[async_trait]
+impl Job for ClockStepDetector {
+    fn name(&self) -> String {
+        "watch the clock".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(STEP_CHECK_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        if let Some(step_us) = self.check(unix_us(), boot_us()) {
             let seconds = step_us.unsigned_abs() / 1_000_000;
             let which = if step_us > 0 { "forward" } else { "back" };
             tracing::warn!(
@@ -91,6 +100,7 @@ pub async fn watch_for_steps(mut ended: watch::Receiver<bool>) {
                  needed; otherwise check the host's time service"
             );
         }
+        Ok(Next::OnTrigger)
     }
 }
 

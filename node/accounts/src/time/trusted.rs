@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use account::Now;
 use account::owner::ops::expiry::CLOCK_TOLERANCE_US;
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use nfs_compat::Fs;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use super::{STEP_CHECK_INTERVAL, boot_us, unix_us};
 
@@ -123,29 +124,44 @@ fn save(fs: &dyn Fs, state_dir: &Path) {
 }
 
 /// Saves the reading from time to time, and logs when a doubt begins or ends.
-pub async fn record(fs: Arc<dyn Fs>, state_dir: PathBuf, mut ended: watch::Receiver<bool>) {
-    let mut was_doubted = false;
-    let mut saved_us = boot_us();
-    loop {
-        let lead = clock_lead();
-        let has_changed = lead.is_some() != was_doubted;
-        was_doubted = lead.is_some();
+pub struct RecordTime {
+    fs: Arc<dyn Fs>,
+    state_dir: PathBuf,
+    was_doubted: bool,
+    saved_us: u64,
+}
 
-        if has_changed || boot_us().saturating_sub(saved_us) >= SAVE_EVERY_US {
-            saved_us = boot_us();
-            let fs = Arc::clone(&fs);
-            let state_dir = state_dir.clone();
-            // The task fails only if the node is stopping.
-            let _ = tokio::task::spawn_blocking(move || save(&*fs, &state_dir)).await;
+impl RecordTime {
+    pub fn new(fs: Arc<dyn Fs>, state_dir: PathBuf) -> Self {
+        Self { fs, state_dir, was_doubted: false, saved_us: boot_us() }
+    }
+}
+
+#[async_trait]
+impl Job for RecordTime {
+    fn name(&self) -> String {
+        "record the trusted time".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(STEP_CHECK_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let lead = clock_lead();
+        let has_changed = lead.is_some() != self.was_doubted;
+        self.was_doubted = lead.is_some();
+
+        if has_changed || boot_us().saturating_sub(self.saved_us) >= SAVE_EVERY_US {
+            self.saved_us = boot_us();
+            let fs = Arc::clone(&self.fs);
+            let state_dir = self.state_dir.clone();
+            tokio::task::spawn_blocking(move || save(&*fs, &state_dir)).await?;
         }
         if has_changed {
             log_change(lead);
         }
-
-        tokio::select! {
-            () = tokio::time::sleep(STEP_CHECK_INTERVAL) => {}
-            _ = ended.wait_for(|ended| *ended) => return,
-        }
+        Ok(Next::OnTrigger)
     }
 }
 

@@ -13,11 +13,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use account::api::fencing::WatchedVolume;
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use nfs_compat::traffic::{MountStats, NfsMount};
 use nfs_compat::{Fs, Space};
 use parking_lot::Mutex;
 use store::spool::Spool;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use crate::pool::Pool;
 use crate::time;
@@ -54,7 +56,7 @@ pub struct VolumeMonitor {
     abandoned: watch::Sender<bool>,
     stalls: AtomicU64,
     /// Triggers an early probe.
-    probe_now: Notify,
+    probe_now: watch::Sender<()>,
     reconnects: ReconnectDetector,
 }
 
@@ -116,7 +118,7 @@ impl VolumeMonitor {
     /// second.
     pub fn report_write_failure(&self) {
         self.seen.lock().write_failed = true;
-        self.probe_now.notify_one();
+        self.probe_now.send_replace(());
     }
 
     /// Decides which probe to run in this cycle.
@@ -189,6 +191,8 @@ impl WatchedVolume for VolumeMonitor {
 
 /// Runs probes of the volume on a dedicated thread.
 pub struct VolumeProber {
+    pub monitor: Arc<VolumeMonitor>,
+    pub schedule: ProbeSchedule,
     pub thread: Pool,
     pub fs: Arc<dyn Fs>,
     pub root: PathBuf,
@@ -220,26 +224,23 @@ impl VolumeProber {
     }
 }
 
-/// Probes the volume until shutdown.
-pub async fn run(watch: Arc<VolumeMonitor>, looker: VolumeProber, mut ended: watch::Receiver<bool>) {
-    let mut rhythm = ProbeSchedule::default();
-    loop {
-        let look = async {
-            match watch.next_probe(&mut rhythm) {
-                VolumeProbeKind::Rest => {}
-                VolumeProbeKind::FreeSpace => await_probe(&watch, looker.start_probe(false)).await,
-                VolumeProbeKind::Write => await_probe(&watch, looker.start_probe(true)).await,
-            }
-            tokio::time::sleep(SECOND).await;
-            tokio::select! {
-                () = tokio::time::sleep(SECOND) => {}
-                () = watch.probe_now.notified() => {}
-            }
-        };
-        tokio::select! {
-            () = look => {}
-            _ = ended.wait_for(|ended| *ended) => return,
+#[async_trait]
+impl Job for VolumeProber {
+    fn name(&self) -> String {
+        "probe the mail volume".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(2 * SECOND).or_on(self.monitor.probe_now.subscribe()).with_rest(SECOND)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        match self.monitor.next_probe(&mut self.schedule) {
+            VolumeProbeKind::Rest => {}
+            VolumeProbeKind::FreeSpace => await_probe(&self.monitor, self.start_probe(false)).await,
+            VolumeProbeKind::Write => await_probe(&self.monitor, self.start_probe(true)).await,
         }
+        Ok(Next::OnTrigger)
     }
 }
 

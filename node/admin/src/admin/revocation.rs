@@ -8,9 +8,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use auth::app_password::AppPasswordId;
 use futures::future::join_all;
+use jobs::{Job, Next, Trigger};
 use serde::Serialize;
 use serde::de::IgnoredAny;
-use tokio::sync::watch;
 
 use super::routing::{AskError, NodeReply};
 use super::sessions::KickUser;
@@ -43,15 +43,25 @@ impl SiteOperation for EndAppSessions {
     }
 }
 
-pub async fn follow(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
-    let context = AdminContext::in_process(node);
-    loop {
-        let revoked = tokio::select! {
-            revoked = context.running.services.registry.context().revocations.next() => revoked,
-            _ = ended.wait_for(|ended| *ended) => return,
-        };
+pub struct FollowRevocations(pub Arc<NodeContext>);
+
+#[async_trait]
+impl Job for FollowRevocations {
+    fn name(&self) -> String {
+        "end the sessions of revoked app passwords".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::always()
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let revoked = self.0.services.registry.context().revocations.next().await;
         let operations: Vec<_> =
             revoked.into_iter().map(|(app_password, user)| EndAppSessions { user, app_password }).collect();
+
+        let context = AdminContext::in_process(Arc::clone(&self.0));
         join_all(operations.iter().map(|operation| operation.run(&context))).await;
+        Ok(Next::OnTrigger)
     }
 }

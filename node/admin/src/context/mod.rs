@@ -5,6 +5,7 @@ mod backup_report;
 mod bucket_probe;
 pub mod contents;
 pub mod health;
+mod job_findings;
 mod link_report;
 pub mod report;
 pub mod settings;
@@ -43,6 +44,7 @@ pub struct NodeContext {
     pub settings: RunningSettings,
     /// Makes the node exit, so that its supervisor starts it again.
     pub restart: tokio::sync::Notify,
+    pub jobs: jobs::Runner,
     pub metrics: Arc<Metrics>,
     pub services: Arc<Services>,
     pub locking: Locking,

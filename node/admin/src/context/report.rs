@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use account::api::fencing::WatchedVolume;
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use locking::Role;
 use nfs_compat::{DiskFs, Fs};
 use parking_lot::Mutex;
 use rpc::validity::Validity;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use super::bucket_probe::{BucketProbe, BucketState};
 use super::contents::ContentDigests;
@@ -341,6 +342,7 @@ impl NodeContext {
             }
         }
         findings.extend(bucket.claim_finding());
+        findings.extend(self.job_findings(failure.as_deref()));
         let can_store = failure.is_none() && is_volume_probed && bucket != BucketState::Unknown;
 
         if time::trusted::clock_lead().is_some() {
@@ -425,9 +427,31 @@ impl NodeContext {
 }
 
 /// Records the values for the dashboard's charts, and notes when a node or site goes down.
-pub async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
-    let mut before = 0;
-    while tokio::time::timeout(Duration::from_secs(SAMPLE_S), ended.wait_for(|ended| *ended)).await.is_err() {
+pub struct SampleHealth {
+    node: Arc<NodeContext>,
+    /// The deliveries up to the last sample.
+    deliveries: u64,
+}
+
+impl SampleHealth {
+    pub fn new(node: Arc<NodeContext>) -> Self {
+        Self { node, deliveries: 0 }
+    }
+}
+
+#[async_trait]
+impl Job for SampleHealth {
+    fn name(&self) -> String {
+        "sample the dashboard's charts".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        let interval = Duration::from_secs(SAMPLE_S);
+        Trigger::every(interval).first_after(interval)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let node = &self.node;
         let count = |result| {
             node.metrics
                 .deliveries
@@ -447,10 +471,11 @@ pub async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
 
         let mut history = node.monitoring.history.lock();
         history.push_front(HealthSample {
-            deliveries_per_minute: ((total - before) * 60 / SAMPLE_S) as f64,
+            deliveries_per_minute: ((total - self.deliveries) * 60 / SAMPLE_S) as f64,
             lag_seconds,
         });
         history.truncate(SAMPLES);
-        before = total;
+        self.deliveries = total;
+        Ok(Next::OnTrigger)
     }
 }

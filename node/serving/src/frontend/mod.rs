@@ -2,7 +2,7 @@
 //!
 //! The protocol state machines in `session` do no I/O. This layer gives them sockets, clocks and accounts.
 
-mod adopted_subscriptions;
+pub mod adopted_subscriptions;
 pub mod backend;
 pub mod clients;
 pub mod connection;

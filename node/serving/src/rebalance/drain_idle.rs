@@ -13,8 +13,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use locking::{NodeId, Surplus};
-use tokio::sync::watch;
 
 use crate::cluster::departures::HandoverError;
 use crate::rebalance::handover::MAP_UPDATE_WAIT;
@@ -22,72 +24,60 @@ use crate::rebalance::plan::distribute;
 use crate::services::Services;
 use crate::time;
 
-/// Interval between checks if the bucket map does not change, and the delay after a failure.
+/// Interval between checks if the bucket map does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause that coalesces a burst of map changes.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 
-/// Transfers surplus idle buckets until shutdown.
-pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
-    let mut version = services.router.version();
-    loop {
-        version.borrow_and_update();
-        let pause = if transfer_surplus(&services).await { DEBOUNCE } else { POLL_INTERVAL };
-        let woken = async {
-            tokio::time::sleep(pause).await;
-            tokio::time::timeout(POLL_INTERVAL, version.changed()).await
+pub struct TransferIdleBuckets(pub Arc<Services>);
+
+#[async_trait]
+impl Job for TransferIdleBuckets {
+    fn name(&self) -> String {
+        "transfer idle buckets to other nodes".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(POLL_INTERVAL).or_on(self.0.router.version()).with_rest(DEBOUNCE)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let Some(Surplus { owned, receivers, limit }) = self.0.router.surplus() else {
+            return Ok(Next::OnTrigger);
         };
-        tokio::select! {
-            changed = woken => if matches!(changed, Ok(Err(_))) { return },
-            _ = ended.wait_for(|ended| *ended) => return,
+        let used = self.0.registry.used_buckets();
+        let unused: Vec<u16> =
+            owned.into_iter().filter(|bucket| !used.contains(bucket)).take(limit).collect();
+
+        let mut gone = 0;
+        for (to, buckets) in distribute(&unused, &receivers) {
+            gone += self.transfer_idle(&buckets, to).await.with_context(|| format!("to node {to}"))?;
         }
+
+        if gone > 0 {
+            tracing::info!(buckets = gone, "transferred idle buckets to other nodes");
+        }
+        Ok(Next::OnTrigger)
     }
 }
 
-/// Transfers the surplus buckets that are idle now. Returns false if a transfer failed.
-async fn transfer_surplus(services: &Services) -> bool {
-    let Some(Surplus { owned, receivers, limit }) = services.router.surplus() else { return true };
-    let used = services.registry.used_buckets();
-    let unused: Vec<u16> = owned.into_iter().filter(|bucket| !used.contains(bucket)).take(limit).collect();
-
-    let mut gone = 0;
-    for (to, buckets) in distribute(&unused, &receivers) {
-        match services.transfer_idle(&buckets, to).await {
-            Ok(left) => gone += left,
-            Err(why) => {
-                tracing::debug!(%to, %why, "bulk transfer of idle buckets failed; will retry");
-                return false;
-            }
-        }
-    }
-
-    if gone > 0 {
-        tracing::info!(buckets = gone, "transferred idle buckets to other nodes");
-    }
-    true
-}
-
-impl Services {
+impl TransferIdleBuckets {
     /// Transfers those of `buckets` that are still idle. Returns how many moved.
     async fn transfer_idle(&self, buckets: &[u16], to: NodeId) -> Result<usize, HandoverError> {
+        let Services { router, registry, .. } = &*self.0;
         // Block new requests first. One that already passed that check is either visible in the registry or
         // refused by it.
-        let begun = self.router.departures.begin_unused(buckets);
-        let held = self.registry.block_unused(&begun);
-        let requested = self.router.transfer_buckets(held.iter().copied().collect(), to).await;
-        if let Ok(left) = &requested {
-            self.wait_for_transfer(left).await;
-        }
-        self.registry.unblock(&held);
-        self.router.departures.end_unused(&begun);
-        Ok(requested?.len())
-    }
+        let begun = router.departures.begin_unused(buckets);
+        let held = registry.block_unused(&begun);
+        let requested = router.transfer_buckets(held.iter().copied().collect(), to).await;
 
-    /// Waits until the local map shows the transfer. The buckets moved in one entry, so checking one is
-    /// enough.
-    async fn wait_for_transfer(&self, left: &BTreeSet<u16>) {
-        if let Some(last) = left.last() {
-            self.router.wait_until_moved(*last, time::now() + MAP_UPDATE_WAIT).await;
+        // The buckets have moved in one entry, so the local map shows all once it shows one.
+        if let Some(last) = requested.as_ref().ok().and_then(BTreeSet::last) {
+            router.wait_until_moved(*last, time::now() + MAP_UPDATE_WAIT).await;
         }
+
+        registry.unblock(&held);
+        router.departures.end_unused(&begun);
+        Ok(requested?.len())
     }
 }

@@ -12,6 +12,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use locking::Locking;
 
 use crate::volume::monitor::{HANGS_S, VolumeMonitor};
@@ -20,16 +22,33 @@ use crate::volume::monitor::{HANGS_S, VolumeMonitor};
 const DETECTION_WAIT: Duration = Duration::from_secs(HANGS_S as u64 + 1);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reacts to volume suspensions on a node of a multi-node site. Never returns.
-pub async fn run(locking: Locking, volume: Arc<VolumeMonitor>, weight: u16) {
-    loop {
+/// Reacts to volume suspensions on a node of a multi-node site.
+pub struct Evacuate {
+    pub locking: Locking,
+    pub volume: Arc<VolumeMonitor>,
+    pub weight: u16,
+}
+
+#[async_trait]
+impl Job for Evacuate {
+    fn name(&self) -> String {
+        "give accounts away while the volume hangs".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::always()
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let Self { locking, volume, weight } = &*self;
         volume.wait_suspended().await;
         locking.set_weight(0);
         tokio::select! {
             () = volume.wait_available() => {}
-            () = release_buckets(&locking, &volume) => volume.wait_available().await,
+            () = release_buckets(locking, volume) => volume.wait_available().await,
         }
-        locking.set_weight(weight);
+        locking.set_weight(*weight);
+        Ok(Next::OnTrigger)
     }
 }
 

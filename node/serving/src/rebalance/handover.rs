@@ -17,7 +17,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use futures::stream::{self, StreamExt};
+use jobs::{Job, Next, Trigger};
 use model::AccountId;
 use model::ownership::OwnerNode;
 use tokio::sync::{mpsc, watch};
@@ -45,25 +47,28 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for a stopping node to hand over its accounts.
 pub const SHUTDOWN_HANDOVER_WAIT: Duration = Duration::from_secs(8);
 
-/// Starts the handovers requested in the bucket map, until shutdown.
-pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
-    let mut version = services.router.version();
-    let mut freed = services.router.departures.moving.subscribe();
-    loop {
-        version.borrow_and_update();
-        freed.borrow_and_update();
-        for (bucket, to) in services.router.pending_handovers() {
-            if services.router.departures.begin(bucket) {
-                tokio::spawn(hand_over_bucket(Arc::clone(&services), bucket, to));
+/// Starts the handovers requested in the bucket map.
+pub struct StartHandovers(pub Arc<Services>);
+
+#[async_trait]
+impl Job for StartHandovers {
+    fn name(&self) -> String {
+        "start handovers".into()
+    }
+
+    /// A handover that ends makes room for another.
+    fn trigger(&self) -> Trigger {
+        let router = &self.0.router;
+        Trigger::every(POLL_INTERVAL).or_on(router.version()).or_on(router.departures.moving.subscribe())
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        for (bucket, to) in self.0.router.pending_handovers() {
+            if self.0.router.departures.begin(bucket) {
+                tokio::spawn(hand_over_bucket(Arc::clone(&self.0), bucket, to));
             }
         }
-
-        tokio::select! {
-            changed = version.changed() => if changed.is_err() { return },
-            _ = freed.changed() => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            _ = ended.wait_for(|ended| *ended) => return,
-        }
+        Ok(Next::OnTrigger)
     }
 }
 

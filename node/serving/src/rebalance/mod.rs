@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use locking::{BUCKETS, BucketPlacement, Locking, NodeId, Role};
-use tokio::sync::watch;
 
 use crate::telemetry::metrics::{ByKind, Metrics};
 use crate::time;
@@ -27,43 +28,48 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between rounds while the bucket map does not change.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Balances buckets whenever this node is the leader, until shutdown.
-pub async fn run(locking: Locking, metrics: Arc<Metrics>, mut ended: watch::Receiver<bool>) {
-    tokio::select! {
-        () = run_rounds(&locking, &metrics) => {}
-        _ = ended.wait_for(|ended| *ended) => {}
+/// Balances buckets whenever this node is the leader.
+pub struct Balance {
+    locking: Locking,
+    metrics: Arc<Metrics>,
+    began: Instant,
+    /// Only the leader has one.
+    balancer: Option<Balancer>,
+}
+
+impl Balance {
+    pub fn new(locking: Locking, metrics: Arc<Metrics>) -> Self {
+        Self { locking, metrics, began: time::now(), balancer: None }
     }
 }
 
-async fn run_rounds(locking: &Locking, metrics: &Metrics) {
-    let mut map = locking.map_changes();
-    let began = time::now();
-    let mut balancer: Option<Balancer> = None;
+#[async_trait]
+impl Job for Balance {
+    fn name(&self) -> String {
+        "balance the buckets".into()
+    }
 
-    loop {
-        map.borrow_and_update();
+    /// Map changes come in bursts, and the planner's rate limits assume [`ROUND_INTERVAL`] between rounds.
+    fn trigger(&self) -> Trigger {
+        Trigger::every(IDLE_INTERVAL).or_on(self.locking.map_changes()).with_rest(ROUND_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
         let turn = time::now();
-        let leads = leads(locking);
-        if leads != balancer.is_some() {
-            balancer = leads.then(|| Balancer::new(BUCKETS));
+        let leads = leads(&self.locking);
+        if leads != self.balancer.is_some() {
+            self.balancer = leads.then(|| Balancer::new(BUCKETS));
         }
 
-        let acted = match &mut balancer {
-            Some(balancer) => run_round(balancer, locking, metrics, began).await,
+        let acted = match &mut self.balancer {
+            Some(balancer) => run_round(balancer, &self.locking, &self.metrics, self.began).await,
             None => false,
         };
-        let pending = balancer.as_ref().map_or(0, Balancer::pending);
-        metrics.balancer_pending.set(i64::try_from(pending).unwrap_or(i64::MAX));
+        let pending = self.balancer.as_ref().map_or(0, Balancer::pending);
+        self.metrics.balancer_pending.set(i64::try_from(pending).unwrap_or(i64::MAX));
 
-        let wait = if acted || pending > 0 { ROUND_INTERVAL } else { IDLE_INTERVAL };
-        if !acted
-            && pending == 0
-            && tokio::time::timeout(wait, map.changed()).await.is_ok_and(|changed| changed.is_err())
-        {
-            return;
-        }
-        // Map changes come in bursts, and the planner's rate limits assume this spacing.
-        tokio::time::sleep_until((turn + ROUND_INTERVAL).into()).await;
+        let is_busy = acted || pending > 0;
+        Ok(if is_busy { Next::After(ROUND_INTERVAL.saturating_sub(turn.elapsed())) } else { Next::OnTrigger })
     }
 }
 

@@ -13,9 +13,11 @@ mod send;
 
 use std::future::Future;
 use std::net::IpAddr;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use parking_lot::Mutex;
 use tokio_rustls::TlsConnector;
 
@@ -189,26 +191,45 @@ impl Relay {
         *mta.failure.lock() = opened.as_ref().err().cloned();
         opened.inspect(|connection| *self.offers.lock() = connection.offers())
     }
+}
 
-    /// Keeps [`Self::offers`] and [`Self::failures`] up to date, for as long as the relay is in use.
-    pub async fn watch(relay: Weak<Self>, probing: Probing) {
-        let mut due = time::now();
-        while let Some(relay) = relay.upgrade() {
-            let is_due = probing == Probing::Always && due <= time::now();
-            if is_due {
-                due = time::now() + PROBE_INTERVAL;
-            }
-            for choice in
-                relay.choices().filter(|choice| is_due || relay.mtas[*choice].failure.lock().is_some())
-            {
-                if let Ok(connection) = relay.connect(choice, None, time::now() + OPEN_TIMEOUT).await {
-                    connection.quit();
-                }
-            }
+/// Keeps [`Relay::offers`] and [`Relay::failures`] up to date.
+pub struct ProbeRelay {
+    relay: Arc<Relay>,
+    probing: Probing,
+    due: Instant,
+}
 
-            drop(relay);
-            tokio::time::sleep(PROBE_INTERVAL_WHILE_DOWN).await;
+impl ProbeRelay {
+    pub fn new(relay: Arc<Relay>, probing: Probing) -> Self {
+        Self { relay, probing, due: time::now() }
+    }
+}
+
+#[async_trait]
+impl Job for ProbeRelay {
+    fn name(&self) -> String {
+        "probe the relay".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(PROBE_INTERVAL_WHILE_DOWN)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let is_due = self.probing == Probing::Always && self.due <= time::now();
+        if is_due {
+            self.due = time::now() + PROBE_INTERVAL;
         }
+
+        let relay = &self.relay;
+        for choice in relay.choices().filter(|choice| is_due || relay.mtas[*choice].failure.lock().is_some())
+        {
+            if let Ok(connection) = relay.connect(choice, None, time::now() + OPEN_TIMEOUT).await {
+                connection.quit();
+            }
+        }
+        Ok(Next::OnTrigger)
     }
 }
 

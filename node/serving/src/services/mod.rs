@@ -7,7 +7,7 @@ pub mod lifecycle;
 pub mod login_fields;
 pub mod private_index;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use account::access::Sharing;
 use async_trait::async_trait;
@@ -95,7 +95,7 @@ impl LastLogin {
 impl Services {
     /// Gives Sieve its way to other users' mailboxes.
     pub fn into_shared(mut self) -> Arc<Self> {
-        Arc::new_cyclic(|this| {
+        Arc::new_cyclic(|this: &Weak<Self>| {
             self.filter.other_accounts = Some(this.clone());
             self
         })

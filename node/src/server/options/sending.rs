@@ -48,14 +48,13 @@ pub(crate) fn relay_of_sieve(config: &Config, keys: &KeyFiles) -> Result<Option<
     Ok(Relay::new(&config.relay.to, RelayOptions { names_clients: false, ..relay_options(config, keys)? }))
 }
 
-pub(crate) fn start_relay_of_clients(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<Relay>>> {
-    let (to, probing) = match &config.jmap.submission {
-        Some(to) => (std::slice::from_ref(to), Probing::AfterFailure),
-        None => (&config.relay.to[..], Probing::Always),
-    };
+pub(crate) fn relay_of_clients(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<Relay>>> {
+    let to = config.jmap.submission.as_ref().map_or(&config.relay.to[..], std::slice::from_ref);
+    Ok(Relay::new(to, relay_options(config, keys)?).map(Arc::new))
+}
 
-    let relay = Relay::new(to, relay_options(config, keys)?).map(Arc::new);
-    Ok(relay.inspect(|relay| drop(tokio::spawn(Relay::watch(Arc::downgrade(relay), probing)))))
+pub(crate) fn probing(config: &Config) -> Probing {
+    if config.jmap.submission.is_some() { Probing::AfterFailure } else { Probing::Always }
 }
 
 /// `None` if push is off.

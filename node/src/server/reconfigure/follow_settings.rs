@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use nfs_compat::{DiskFs, Fs};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use super::reload::{self, Reloaded};
 use crate::admin::{AdminError, ErrorKind};
@@ -78,10 +79,22 @@ pub(crate) fn at_start(
     Ok(RunningSettings { history, file: file.map(Arc::new).into(), status: status.into() })
 }
 
-pub(crate) async fn run(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
-    while tokio::time::timeout(REFRESH_EVERY, ended.wait_for(|ended| *ended)).await.is_err() {
-        // The verdict reports a failure.
-        let _ = take_newest(&node).await;
+pub(crate) struct FollowSettings(pub(crate) Arc<NodeContext>);
+
+#[async_trait]
+impl Job for FollowSettings {
+    fn name(&self) -> String {
+        "take the site's settings".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(REFRESH_EVERY).first_after(REFRESH_EVERY)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        // A failure has its own finding, which names the way back.
+        let _ = take_newest(&self.0).await;
+        Ok(Next::OnTrigger)
     }
 }
 

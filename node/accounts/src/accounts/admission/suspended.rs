@@ -6,10 +6,11 @@ use std::time::Duration;
 use account::api::fencing::WatchedVolume;
 use account::api::{AccountResponse, Reply};
 use account::{Refused, Scan};
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use store::volume_io::NotRun;
 
 use crate::accounts::{Account, Registry};
-use crate::volume::monitor::VolumeMonitor;
 
 impl Registry {
     /// Whether free space has fallen into the reserve, so that new mail must be refused.
@@ -55,12 +56,23 @@ impl Account {
     }
 }
 
-/// Refuses the accounts' queued requests whenever the volume is suspended. Never returns.
-pub async fn refuse_queued_requests(watch: Arc<VolumeMonitor>, registry: Arc<Registry>) {
-    loop {
-        watch.wait_suspended().await;
-        registry.refuse_waiting();
-        // Repeat, because a request may have been queued concurrently.
-        tokio::time::sleep(Duration::from_secs(1)).await;
+/// Refuses the accounts' queued requests whenever the volume is suspended.
+pub struct RefuseQueuedRequests(pub Arc<Registry>);
+
+#[async_trait]
+impl Job for RefuseQueuedRequests {
+    fn name(&self) -> String {
+        "refuse requests while the volume hangs".into()
+    }
+
+    /// The refusal is repeated, because a request may have been queued concurrently.
+    fn trigger(&self) -> Trigger {
+        Trigger::every(Duration::from_secs(1))
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        self.0.shared.monitor.wait_suspended().await;
+        self.0.refuse_waiting();
+        Ok(Next::OnTrigger)
     }
 }

@@ -12,11 +12,13 @@ use std::time::{Duration, SystemTime};
 
 use account::owner::state::paging::{PageUnreadable, PagingOptions, SPILLED_MESSAGES_MIN};
 use account::reader::cache::FieldCache;
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 use model::AccountId;
 use nfs_compat::{EntryKind, Fs, Space};
 use store::index::spill::SpillFile;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 
 use crate::time;
 
@@ -45,22 +47,29 @@ pub fn directory(fs: &dyn Fs, state_dir: &Path) -> nfs_compat::Result<PathBuf> {
     Ok(directory)
 }
 
-/// Prunes the cache directory hourly until shutdown.
-pub async fn prune_periodically(fs: Arc<dyn Fs>, directory: PathBuf, mut ended: watch::Receiver<bool>) {
-    loop {
-        let fs = Arc::clone(&fs);
-        let at = directory.clone();
-        let looked = tokio::task::spawn_blocking(move || prune(&*fs, &at, now())).await;
-        match looked {
-            Ok(Ok(0)) => {}
-            Ok(Ok(octets)) => tracing::info!(octets, "evicted account cache files"),
-            Ok(Err(error)) => tracing::warn!(%error, "cannot prune the account caches; retrying in an hour"),
-            Err(error) => tracing::error!(%error, "the cache pruning task failed; retrying in an hour"),
+pub struct PruneCaches {
+    pub fs: Arc<dyn Fs>,
+    pub directory: PathBuf,
+}
+
+#[async_trait]
+impl Job for PruneCaches {
+    fn name(&self) -> String {
+        "prune the account caches".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(PRUNE_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let fs = Arc::clone(&self.fs);
+        let directory = self.directory.clone();
+        let octets = tokio::task::spawn_blocking(move || prune(&*fs, &directory, now())).await??;
+        if octets > 0 {
+            tracing::info!(octets, "evicted account cache files");
         }
-        tokio::select! {
-            () = tokio::time::sleep(PRUNE_INTERVAL) => {}
-            _ = ended.wait_for(|ended| *ended) => return,
-        }
+        Ok(Next::OnTrigger)
     }
 }
 

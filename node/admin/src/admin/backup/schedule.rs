@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
 
 use super::Report;
 use super::create::BackUpSite;
@@ -24,31 +25,34 @@ const RETRY_S: i64 = 10;
 /// A prune reads the files of every account, and backups expire by the day.
 const PRUNE_EVERY_S: u64 = 23 * 3600;
 
-pub async fn run(running: Arc<NodeContext>, mut stopping: watch::Receiver<bool>) {
-    let Some(every) = running.config.backup.every else { return };
-    let follow = async {
-        loop {
-            tokio::time::sleep(POLL).await;
-            if let Err(error) = run_if_due(&running, every.as_secs().cast_signed()).await {
-                tracing::debug!(%error, "cannot read the status of the backups; will retry");
-            }
-        }
-    };
+pub struct BackupSchedule {
+    pub node: Arc<NodeContext>,
+    pub every: Duration,
+}
 
-    tokio::select! {
-        () = follow => {}
-        _ = stopping.wait_for(|stopping| *stopping) => {}
+#[async_trait]
+impl Job for BackupSchedule {
+    fn name(&self) -> String {
+        "keep the schedule of the backups".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(POLL).first_after(POLL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        Ok(run_if_due(&self.node, self.every.as_secs().cast_signed()).await?)
     }
 }
 
-async fn run_if_due(running: &Arc<NodeContext>, every_s: i64) -> Result<(), AdminError> {
+async fn run_if_due(running: &Arc<NodeContext>, every_s: i64) -> Result<Next, AdminError> {
     if !running.locking.voter().is_leader() || running.replicator.check_first_catalogs().is_err() {
-        return Ok(());
+        return Ok(Next::OnTrigger);
     }
 
     // A replacement site may still lack its keys or its backup volume.
     if !running.services.has_had_accounts() {
-        return Ok(());
+        return Ok(Next::OnTrigger);
     }
 
     let status = running.services.backup_status().await?;
@@ -58,8 +62,7 @@ async fn run_if_due(running: &Arc<NodeContext>, every_s: i64) -> Result<(), Admi
     let started_at = time::unix_s();
     let wait_s = last.map_or(0, |last| seconds_until_due(last, every_s, started_at));
     if wait_s > 0 {
-        tokio::time::sleep(Duration::from_secs(wait_s.min(SLEEP_MAX_S).cast_unsigned()) - POLL).await;
-        return Ok(());
+        return Ok(Next::After(Duration::from_secs(wait_s.min(SLEEP_MAX_S).cast_unsigned())));
     }
 
     let context = &AdminContext::in_process(Arc::clone(running));
@@ -73,7 +76,7 @@ async fn run_if_due(running: &Arc<NodeContext>, every_s: i64) -> Result<(), Admi
     let failures_in_a_row = if saved.is_ok() { 0 } else { failures_before.saturating_add(1) };
     let run = ScheduledRun { started_at, ended_at: time::unix_s(), failures_in_a_row };
     running.services.update_backup_status(move |status| status.last_scheduled = Some(run)).await?;
-    Ok(())
+    Ok(Next::OnTrigger)
 }
 
 async fn prune(context: &AdminContext, now: i64) -> Result<(), AdminError> {

@@ -18,11 +18,13 @@ pub mod push;
 mod routes;
 mod slots;
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use async_trait::async_trait;
 use config::Config;
+use jobs::{Job, Next, Runner, Trigger};
 use model::SiteId;
 use tokio::sync::watch;
 
@@ -53,8 +55,9 @@ impl JmapService {
         services: &Arc<Services>,
         push: Option<push::PushOptions>,
         closing: watch::Receiver<bool>,
+        jobs: &Runner,
     ) -> Result<Arc<Self>> {
-        let pusher = push.map(|options| push::Pusher::start(options, services));
+        let pusher = push.map(|options| push::Pusher::start(options, services, jobs));
         let options = jmap::Options {
             site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
             message_bytes_max: usize::try_from(config.limits.message_size.0)?,
@@ -81,16 +84,26 @@ impl JmapService {
             closing,
         });
 
-        tokio::spawn(sweep(Arc::downgrade(&service)));
+        jobs.start(Sweep(Arc::clone(&service)));
         Ok(service)
     }
 }
 
-async fn sweep(service: Weak<JmapService>) {
-    loop {
-        tokio::time::sleep(SWEEP_INTERVAL).await;
-        let Some(service) = service.upgrade() else { return };
-        service.logins.sweep();
-        service.indexes.sweep();
+struct Sweep(Arc<JmapService>);
+
+#[async_trait]
+impl Job for Sweep {
+    fn name(&self) -> String {
+        "expire JMAP's logins and indexes".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(SWEEP_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        self.0.logins.sweep();
+        self.0.indexes.sweep();
+        Ok(Next::OnTrigger)
     }
 }

@@ -54,7 +54,7 @@ impl Services {
     /// Waits until this node's catalog has all accounts of the site.
     pub async fn complete_catalog(&self) -> Result<(), AccountError> {
         self.registry.replicator().await_catalogs().await?;
-        self.wait_for_search(any_account(0)).await?;
+        self.lifecycle.wait_for_search(any_account(0)).await?;
         self.lifecycle.refresh_catalog().await
     }
 }
@@ -164,7 +164,7 @@ fn describe(account: &Account, entry: Entry, capture: &Capture, snapshot: &Snaps
         entry,
         protection: Protection {
             is_held: capture.state.metadata_value(LEGAL_HOLD).is_some(),
-            retention: account.retention(),
+            retention: account.files().retention(),
         },
         mailboxes: snapshot.mailboxes.values().filter(|mailbox| mailbox.view.is_some()).count() as u64,
         messages: snapshot.messages,

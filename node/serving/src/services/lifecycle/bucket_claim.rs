@@ -3,25 +3,35 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Lifecycle;
-use crate::volume::io_pool::{IoClass, Whose};
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
+use objects::SiteBucket;
+
+use crate::volume::io_pool::{IoClass, IoPool, Whose};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Never returns.
-pub(super) async fn run(lifecycle: &Lifecycle) {
-    let Some(bucket) = &lifecycle.registry.storage().bucket else { return std::future::pending().await };
-    loop {
-        let bucket = Arc::clone(bucket);
-        let renewed = lifecycle.threads.run(Whose::Node, IoClass::Site, move || bucket.renew_claim());
-        match async { anyhow::Ok(renewed.await??) }.await {
-            Ok(claim) => {
-                if let Some(why) = claim.refusal() {
-                    tracing::warn!("{why}");
-                }
-            }
-            Err(error) => tracing::warn!(%error, "cannot renew the claim to the site's objects; will retry"),
+pub(super) struct RenewClaim {
+    pub(super) bucket: Arc<SiteBucket>,
+    pub(super) threads: Arc<IoPool>,
+}
+
+#[async_trait]
+impl Job for RenewClaim {
+    fn name(&self) -> String {
+        "renew the claim to the site's objects".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(RENEWAL_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let bucket = Arc::clone(&self.bucket);
+        let claim = self.threads.run(Whose::Node, IoClass::Site, move || bucket.renew_claim()).await??;
+        if let Some(why) = claim.refusal() {
+            tracing::warn!("{why}");
         }
-        tokio::time::sleep(RENEWAL_INTERVAL).await;
+        Ok(Next::OnTrigger)
     }
 }

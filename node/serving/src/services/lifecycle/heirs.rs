@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use auth::{UserName, UserRecord};
 use catalog::Entry;
+use futures::StreamExt as _;
 
 use super::Lifecycle;
 use crate::time;
@@ -59,13 +60,11 @@ impl Lifecycle {
         heirs.as_ref()?.users.get(&entry.record.key).cloned()
     }
 
-    /// Looks up the listed users who have no account of their own here.
     async fn find_heirs(&self) -> HashMap<UserName, UserRecord> {
         let mut heirs = HashMap::new();
-        for listed in self.auth.users().await.unwrap_or_default() {
-            let is_stored = self.directory.catalog.read().named(&listed.user).stored().is_some();
-            if !is_stored
-                && let Ok(Some(user)) = self.auth.lookup(listed.user.as_str()).await
+        let mut users = self.users_without_account();
+        while let Some(found) = users.next().await {
+            if let Ok(user) = found
                 && self.directory.catalog.read().is_stored(model::user::account_id(&user.account))
             {
                 heirs.entry(user.account.clone()).or_insert(user);

@@ -4,8 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use anyhow::Context as _;
+use async_trait::async_trait;
 use auth::UserName;
 use catalog::{Entry, Generation};
+use jobs::{Job, Next, Trigger};
 
 use super::{AccountAdminError, Lifecycle};
 use crate::accounts::homes::directory::REFRESH;
@@ -48,32 +51,56 @@ impl PlacementVersion {
     }
 }
 
-/// Never returns. A deletion changes the catalog last, so empty directories are not polled.
-pub(super) async fn run(lifecycle: &Lifecycle) {
-    let mut changes = lifecycle.directory.catalog.changes();
-    let periods = Periods {
-        hold: lifecycle.registry.limits().hold,
-        keep_deleted: lifecycle.registry.storage().keep_deleted,
-    };
-    let intervals = [periods.hold, periods.keep_deleted].into_iter().filter(|period| !period.is_zero());
-    let interval = intervals.fold(EXPIRY_INTERVAL, Duration::min);
+pub(super) struct WatchLeftovers {
+    lifecycle: Lifecycle,
+    periods: Periods,
+    expiry_interval: Duration,
+    /// The last time that all remains which were due have been removed.
+    expired_at: Option<Instant>,
+}
 
-    let mut expired: Option<Instant> = None;
-    loop {
-        if expired.is_none_or(|expired| expired.elapsed() >= interval) {
-            expired = Some(time::now());
-            if let Err(error) = lifecycle.expire_remains(periods).await {
-                tracing::warn!(%error, "cannot remove the expired remains of a deleted account; will retry");
-            }
-        }
-
-        let pause = match lifecycle.note_leftovers().await {
-            Ok(Watch::Nothing) => Duration::MAX,
-            Ok(Watch::Expiry) => interval,
-            Ok(Watch::Operator) | Err(_) => Duration::ZERO,
+impl WatchLeftovers {
+    pub(super) fn new(lifecycle: Lifecycle) -> Self {
+        let periods = Periods {
+            hold: lifecycle.registry.limits().hold,
+            keep_deleted: lifecycle.registry.storage().keep_deleted,
         };
-        tokio::time::sleep(REFRESH).await;
-        let _ = tokio::time::timeout(pause.saturating_sub(REFRESH), changes.changed()).await;
+        let intervals = [periods.hold, periods.keep_deleted].into_iter().filter(|period| !period.is_zero());
+        let expiry_interval = intervals.fold(EXPIRY_INTERVAL, Duration::min);
+        Self { lifecycle, periods, expiry_interval, expired_at: None }
+    }
+
+    async fn expire_if_due(&mut self) -> Result<(), AccountAdminError> {
+        let now = time::now();
+        if self.expired_at.is_none_or(|at| now.duration_since(at) >= self.expiry_interval) {
+            self.lifecycle.expire_remains(self.periods).await?;
+            self.expired_at = Some(now);
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Job for WatchLeftovers {
+    fn name(&self) -> String {
+        "clear up after deletions and renames".into()
+    }
+
+    /// A deletion changes the catalog last, so empty directories are not polled.
+    fn trigger(&self) -> Trigger {
+        Trigger::on(self.lifecycle.directory.catalog.changes()).with_rest(REFRESH)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let expired = self.expire_if_due().await;
+        let watch = self.lifecycle.note_leftovers().await?;
+        expired.context("the expired remains of a deleted account are still there")?;
+
+        Ok(match watch {
+            Watch::Nothing => Next::OnTrigger,
+            Watch::Expiry => Next::After(self.expiry_interval.max(REFRESH)),
+            Watch::Operator => Next::After(REFRESH),
+        })
     }
 }
 

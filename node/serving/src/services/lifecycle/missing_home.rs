@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use account::handle::AccountHandle;
 use auth::UserRecord;
 use catalog::{DeletionCause, Entry};
+use futures::TryStreamExt as _;
 use model::user::REMOVED_MARK;
 use model::{AccountId, VersionVector};
 use replication::agreement::{Agreement, PeerCopy};
@@ -29,9 +30,7 @@ use crate::accounts::removal::{DeletionOrder, DeletionScope};
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
-/// The accounts that each round of the background search looks at.
-const ROUND_ACCOUNTS: usize = 256;
-/// The background search leaves this much time to move a home and to correct the user database.
+/// The walk leaves this much time to move a home and to correct the user database.
 const GRACE: Duration = Duration::from_secs(60);
 /// The other homes that are looked at before a deletion: this many of any, and this many beside the missing one.
 const SAMPLE_HOMES: usize = 32;
@@ -50,24 +49,18 @@ pub enum IfOutage {
     Proceed,
 }
 
-/// Finds the removed homes that nobody asks for, and the copies whose time is over. Never returns.
-pub(super) async fn run(lifecycle: &Lifecycle) {
-    let mut after = String::new();
-    let mut missing_since = HashMap::new();
-    loop {
-        tokio::time::sleep(REFRESH).await;
-        let round: Vec<_> =
-            lifecycle.directory.catalog.read().accounts_after(&after).take(ROUND_ACCOUNTS).collect();
-        after = round.get(ROUND_ACCOUNTS - 1).map(|last| last.user().to_string()).unwrap_or_default();
+/// Finds the removed homes that nobody asks for, and the copies whose time is over.
+#[derive(Default)]
+pub(super) struct MissingHomes {
+    since: HashMap<AccountId, Instant>,
+}
 
-        for entry in round {
-            if lifecycle.standby.reason().is_none()
-                && !entry.is_deletion_pending()
-                && !lifecycle.router.is_moving_or_remote(entry.record.id())
-                && let Err(error) = lifecycle.review(&entry, &mut missing_since).await
-            {
-                tracing::debug!(user = entry.user().as_str(), %error, "cannot check whether an account is due for deletion");
-            }
+impl MissingHomes {
+    pub(super) async fn visit(&mut self, lifecycle: &Lifecycle, entry: &Entry) {
+        if lifecycle.standby.reason().is_none()
+            && let Err(error) = lifecycle.review(entry, &mut self.since).await
+        {
+            tracing::debug!(user = entry.user().as_str(), %error, "cannot check whether an account is due for deletion");
         }
     }
 }
@@ -184,11 +177,9 @@ impl Lifecycle {
     /// Looks beside the missing home, and in the homes of the users who have no account here yet.
     async fn check_not_moved(&self, account: &Account) -> Result<(), AccountAdminError> {
         let mut homes = HashSet::new();
-        for listed in self.auth.users().await? {
-            let is_stored = self.directory.catalog.read().named(&listed.user).stored().is_some();
-            if !is_stored && let Some(user) = self.auth.lookup(listed.user.as_str()).await? {
-                homes.extend(self.homes.home(&user));
-            }
+        let mut users = self.users_without_account();
+        while let Some(user) = users.try_next().await? {
+            homes.extend(self.homes.home(&user));
         }
 
         let id = account.id;
@@ -198,7 +189,7 @@ impl Lifecycle {
         let found = self.threads.run(Whose::Node, IoClass::Site, move || {
             let beside = names(&*directory.fs, &parent)?.into_iter().map(|name| parent.join(name));
             homes.extend(beside.filter(|home| directory.in_home(home).is_empty()));
-            nfs_compat::Result::Ok(
+            Ok::<_, nfs_compat::Error>(
                 homes
                     .into_iter()
                     .find(|home| directory.journal_in(home).is_ok_and(|found| found == Some(id))),

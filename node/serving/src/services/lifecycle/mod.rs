@@ -20,15 +20,20 @@ mod reused_name;
 pub mod transfer;
 pub mod transit;
 mod unopened_shares;
+mod walk;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use auth::{Authenticator, UserName, UserRecord};
+use anyhow::Context as _;
+use async_trait::async_trait;
+use auth::{Authenticator, ListedUser, UserName, UserRecord};
 use catalog::Entry;
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
+use jobs::{Job, Next, Runner, Trigger};
 use locking::Locking;
 use model::AccountId;
 use parking_lot::{Mutex, RwLock};
@@ -129,6 +134,19 @@ impl Lifecycle {
         }
     }
 
+    /// Starts the jobs that keep the catalog complete and current, and carry out its changes.
+    pub fn start_jobs(&self, jobs: &Runner, locking: &Locking) {
+        jobs.start(walk::Walk::new(self.clone(), locking.clone()));
+        jobs.start(MaintainCatalog { lifecycle: self.clone(), locking: locking.clone() });
+        jobs.start(FollowCatalog(self.clone()));
+        jobs.start(retention_names::CheckRetentionNames(self.clone()));
+        jobs.start(transfer::ImportTransfers::new(self.clone()));
+        jobs.start(leftovers::WatchLeftovers::new(self.clone()));
+        if let Some(bucket) = self.registry.storage().bucket.clone() {
+            jobs.start(bucket_claim::RenewClaim { bucket, threads: Arc::clone(&self.threads) });
+        }
+    }
+
     /// The accounts that are adopted from now on. The one caller must keep taking them.
     pub fn adopted_accounts(&self) -> mpsc::Receiver<Arc<Account>> {
         let (queue, adopted) = mpsc::channel(ADOPTED_MAX);
@@ -166,6 +184,21 @@ impl Lifecycle {
         let found = self.auth.lookup_or_removed(entry.user().as_str()).await?;
         let found = found.filter(|found| found.account == entry.record.key);
         Ok(found.unwrap_or_else(|| self.directory.recorded_user(entry)))
+    }
+
+    /// Looks up the listed users who have no account of their own here. They may lead to another's.
+    fn users_without_account(&self) -> BoxStream<'_, Result<UserRecord, auth::Unavailable>> {
+        let look_up = move |listed: ListedUser| async move {
+            if self.has_own_account(&listed) { Ok(None) } else { self.auth.lookup(listed.user.as_str()).await }
+        };
+        let listed = self.auth.users().map_ok(|users| stream::iter(users).map(Ok));
+        listed.try_flatten_stream().try_filter_map(look_up).boxed()
+    }
+
+    /// Neither the account that a name has had before a rename counts, nor one that knows it only as an alias.
+    fn has_own_account(&self, listed: &ListedUser) -> bool {
+        let table = self.directory.catalog.read();
+        table.named(&listed.user).stored().is_some() && table.entry(&listed.account).stored().is_some()
     }
 
     /// Carries out the pending deletion or rename of an account that this node owns. The caller must not hold
@@ -225,9 +258,6 @@ impl Lifecycle {
 
     /// Makes one attempt at all that is pending for this node. Each new failure is logged.
     async fn settle_all(&self) {
-        if let Err(error) = self.resolve_name_conflicts().await.and(self.review_interim_accounts().await) {
-            tracing::debug!(%error, "cannot resolve a conflict of account names; will retry");
-        }
         self.forget_finished_renames();
 
         let mut pending: Vec<Entry> = {
@@ -256,48 +286,56 @@ impl Lifecycle {
     }
 }
 
-/// Keeps the catalog complete and current, and carries out its changes, until shutdown.
-pub async fn run(lifecycle: Lifecycle, locking: Locking, mut ended: watch::Receiver<bool>) {
-    tokio::select! {
-        () = rebuild::run(&lifecycle, &locking) => {}
-        () = maintain_files(&lifecycle, &locking) => {}
-        () = follow_changes(&lifecycle) => {}
-        () = retention_names::run(&lifecycle) => {}
-        () = transfer::run(&lifecycle) => {}
-        () = leftovers::run(&lifecycle) => {}
-        () = unopened_shares::run(&lifecycle) => {}
-        () = bucket_claim::run(&lifecycle) => {}
-        () = missing_home::run(&lifecycle) => {}
-        _ = ended.wait_for(|ended| *ended) => {}
-    }
+struct MaintainCatalog {
+    lifecycle: Lifecycle,
+    locking: Locking,
 }
 
-async fn maintain_files(lifecycle: &Lifecycle, locking: &Locking) {
-    loop {
-        tokio::time::sleep(REFRESH).await;
+#[async_trait]
+impl Job for MaintainCatalog {
+    fn name(&self) -> String {
+        "read and compact the account catalog".into()
+    }
 
-        let directory = Arc::clone(&lifecycle.directory);
-        let is_alone = locking.nodes().len() == 1;
-        let maintained = lifecycle.threads.run(Whose::Node, IoClass::Site, move || {
+    fn trigger(&self) -> Trigger {
+        Trigger::every(REFRESH).first_after(REFRESH)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let directory = Arc::clone(&self.lifecycle.directory);
+        let is_alone = self.locking.nodes().len() == 1;
+        let maintain = move || {
             if !is_alone {
                 directory.refresh()?;
                 directory.shares.store.refresh()?;
             }
             directory.shares.store.compact()?;
             directory.catalog.compact()
-        });
-        if let Err(error) = async { Ok::<_, AccountAdminError>(maintained.await??) }.await {
-            tracing::debug!(%error, "cannot read or compact the account catalog; will retry");
-        }
+        };
+        self.lifecycle.threads.run(Whose::Node, IoClass::Site, maintain).await??;
+        Ok(Next::OnTrigger)
     }
 }
 
-async fn follow_changes(lifecycle: &Lifecycle) {
-    let mut changes = lifecycle.directory.catalog.changes();
-    loop {
-        lifecycle.settle_all().await;
-        tokio::time::sleep(DEBOUNCE).await;
-        // Ownership and the user database change without a signal.
-        let _ = tokio::time::timeout(REFRESH, changes.changed()).await;
+struct FollowCatalog(Lifecycle);
+
+#[async_trait]
+impl Job for FollowCatalog {
+    fn name(&self) -> String {
+        "carry out deletions and renames".into()
+    }
+
+    /// Ownership and the user database change without a signal.
+    fn trigger(&self) -> Trigger {
+        Trigger::every(REFRESH).or_on(self.0.directory.catalog.changes()).with_rest(DEBOUNCE)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let resolved = self.0.resolve_name_conflicts().await;
+        let reviewed = self.0.review_interim_accounts().await;
+        self.0.settle_all().await;
+
+        resolved.and(reviewed).context("a conflict of account names is unresolved")?;
+        Ok(Next::OnTrigger)
     }
 }

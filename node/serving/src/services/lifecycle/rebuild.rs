@@ -6,9 +6,9 @@
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use auth::{UserName, UserRecord};
 use catalog::{Creation, Entry};
 use locking::Locking;
@@ -20,11 +20,11 @@ use super::Lifecycle;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::AccountDirectory;
 use crate::accounts::homes::{journal_scan, old_notes};
+use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
+/// The least time between two looks at all witnesses.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// The pause between two looks at all witnesses grows with them, so that their share of the processor does not.
-const PAUSE_PER_ACCOUNT: Duration = Duration::from_millis(1);
 /// The number of homes whose entries share one write.
 const BATCH: usize = 1000;
 /// How long a new account waits for the first search.
@@ -37,42 +37,57 @@ enum Known {
     Record,
 }
 
-/// Never returns.
-pub(super) async fn run(lifecycle: &Lifecycle, locking: &Locking) {
-    // A search is repeated only if there is something new to look for.
-    let mut not_found = HashMap::new();
-    let mut is_damaged = lifecycle.directory.catalog.take_damage();
-    loop {
-        let wanted = unplaced(lifecycle, locking);
-        let mut pause =
-            PAUSE_PER_ACCOUNT.saturating_mul(locking.witness_count().try_into().unwrap_or(u32::MAX));
-        if is_damaged || wanted.iter().any(|(id, known)| not_found.get(id) != Some(known)) {
-            match search(lifecycle, locking, is_damaged).await {
+pub(super) struct CatalogSearch {
+    locking: Locking,
+    compared_at: Option<Instant>,
+    /// A search is repeated only if there is something new to look for.
+    not_found: HashMap<AccountId, Known>,
+    is_damaged: bool,
+    /// Why the last search has failed.
+    failure: Option<String>,
+}
+
+impl CatalogSearch {
+    pub(super) fn new(locking: Locking) -> Self {
+        Self { locking, compared_at: None, not_found: HashMap::new(), is_damaged: false, failure: None }
+    }
+
+    /// Whether a search must not wait for the walk's next round.
+    pub(super) fn is_urgent(&mut self, lifecycle: &Lifecycle) -> bool {
+        self.is_damaged |= lifecycle.directory.catalog.take_damage();
+        self.is_damaged || self.failure.is_some()
+    }
+
+    /// Searches the homes if the catalog is damaged or lacks accounts. Does nothing within [`INTERVAL`] of the last time.
+    pub(super) async fn compare_witnesses(&mut self, lifecycle: &Lifecycle) {
+        if self.compared_at.is_some_and(|at| at.elapsed() < INTERVAL) {
+            return;
+        }
+
+        self.is_damaged |= lifecycle.directory.catalog.take_damage();
+        self.failure = None;
+        let wanted = unplaced(lifecycle, &self.locking);
+        if self.is_damaged || wanted.iter().any(|(id, known)| self.not_found.get(id) != Some(known)) {
+            match search(lifecycle, &self.locking, self.is_damaged).await {
                 Ok(()) => {
-                    not_found = wanted;
-                    is_damaged = false;
+                    self.not_found = wanted;
+                    self.is_damaged = false;
                 }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot complete the account catalog; will retry");
-                    pause = INTERVAL;
-                }
+                Err(error) => self.failure = Some(format!("{error:#}")),
             }
         }
 
+        self.compared_at = Some(time::now());
         lifecycle.state.is_searched.send_replace(true);
-        is_damaged |= await_damage(lifecycle, pause).await;
     }
-}
 
-/// Whether the catalog has reported damage. Waits for [`INTERVAL`] at least, and for about `pause` at most.
-async fn await_damage(lifecycle: &Lifecycle, pause: Duration) -> bool {
-    for _ in 0..pause.as_secs().div_ceil(INTERVAL.as_secs()).max(1) {
-        tokio::time::sleep(INTERVAL).await;
-        if lifecycle.directory.catalog.take_damage() {
-            return true;
+    /// Fails until a search has succeeded.
+    pub(super) fn outcome(&self) -> Result<()> {
+        match &self.failure {
+            Some(why) => bail!("the account catalog cannot be completed: {why}"),
+            None => Ok(()),
         }
     }
-    false
 }
 
 impl Lifecycle {
@@ -82,7 +97,7 @@ impl Lifecycle {
     }
 
     /// An unknown name may belong to a renamed account that the search has yet to find.
-    pub(super) async fn wait_for_search(&self, id: AccountId) -> Result<(), AccountError> {
+    pub(in crate::services) async fn wait_for_search(&self, id: AccountId) -> Result<(), AccountError> {
         if *self.state.is_searched.borrow() || self.registry.has_witness(id).await? {
             return Ok(());
         }

@@ -2,20 +2,34 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
+
 use super::Lifecycle;
 
 /// A name can become an alias at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
-pub(super) async fn run(lifecycle: &Lifecycle) {
-    lifecycle.searched_homes().await;
-    loop {
-        for rule in &lifecycle.registry.storage().retention {
+pub(super) struct CheckRetentionNames(pub(super) Lifecycle);
+
+#[async_trait]
+impl Job for CheckRetentionNames {
+    fn name(&self) -> String {
+        "check the names in the retention rules".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(CHECK_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        self.0.searched_homes().await;
+        for rule in &self.0.registry.storage().retention {
             for name in rule.users.iter().filter(|name| !name.contains(['*', '?', '!'])) {
-                check(lifecycle, name.trim(), rule.keep.length).await;
+                check(&self.0, name.trim(), rule.keep.length).await;
             }
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        Ok(Next::OnTrigger)
     }
 }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use catalog::Entry;
+use futures::TryStreamExt as _;
 
 use super::{AccountAdminError, Lifecycle};
 use crate::accounts::Account;
@@ -36,7 +37,7 @@ impl Lifecycle {
         let id = account.id;
         let can_move = self.threads.run(Whose::Node, IoClass::Site, move || {
             let [from, to] = &homes;
-            nfs_compat::Result::Ok(
+            Ok::<_, nfs_compat::Error>(
                 directory.journal_in(from).is_ok_and(|found| found == Some(id))
                     && is_vacant(&*directory.fs_in(to)?, to)?,
             )
@@ -64,19 +65,7 @@ impl Lifecycle {
 
     /// Whether another listed name leads to the account, which then stays with that name.
     async fn has_alias(&self, account: &Account) -> Result<bool, auth::Unavailable> {
-        for listed in self.auth.users().await? {
-            let own = self.directory.catalog.read().entry(&listed.account);
-            if own.stored().is_none()
-                && self
-                    .auth
-                    .lookup(listed.user.as_str())
-                    .await?
-                    .is_some_and(|user| user.account == account.key)
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        self.users_without_account().try_any(|user| std::future::ready(user.account == account.key)).await
     }
 }
 

@@ -4,7 +4,7 @@
 //! repeated, also at another site, because each message has a fixed entry id.
 
 use std::collections::{BTreeMap, HashSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,9 @@ use account::api::import::{Import, ImportChanges, ImportOutcome, ImportedMessage
 use account::handle::AccountHandle;
 use account::owner::ops::retention::LEGAL_HOLD;
 use account::{Change, Refused, Reply, Request, Snapshot};
+use async_trait::async_trait;
 use catalog::AccountRef;
+use jobs::{Job, Next, Trigger};
 use model::ownership::OwnerNode;
 use model::user::{KEPT_MARK, account_id};
 use model::{AccountId, AccountState, Flag, MailboxId, MailboxName};
@@ -32,27 +34,45 @@ use crate::volume::io_pool::{IoClass, Whose};
 const BATCH_MESSAGES: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Never returns. A deletion changes the catalog after it has queued its mail, so an empty queue is not polled.
-pub(super) async fn run(lifecycle: &Lifecycle) {
-    let mut changes = lifecycle.directory.catalog.changes();
-    let mut logged = HashSet::new();
-    loop {
+pub(super) struct ImportTransfers {
+    lifecycle: Lifecycle,
+    /// The transfers whose failure has been logged. The verdict names one that is late.
+    logged: HashSet<PathBuf>,
+}
+
+impl ImportTransfers {
+    pub(super) fn new(lifecycle: Lifecycle) -> Self {
+        Self { lifecycle, logged: HashSet::new() }
+    }
+}
+
+#[async_trait]
+impl Job for ImportTransfers {
+    fn name(&self) -> String {
+        "import the mail of deleted accounts".into()
+    }
+
+    /// A deletion changes the catalog after it has queued its mail, so an empty queue is not polled.
+    fn trigger(&self) -> Trigger {
+        Trigger::on(self.lifecycle.directory.catalog.changes()).with_rest(DEBOUNCE)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let lifecycle = &self.lifecycle;
+        let changes = lifecycle.directory.catalog.changes();
         let listed = lifecycle.list_transfers().await;
         let is_drained = listed.as_ref().is_ok_and(Vec::is_empty);
-        *lifecycle.state.drained.lock() = is_drained.then(|| changes.clone());
+        *lifecycle.state.drained.lock() = is_drained.then_some(changes);
 
-        for transfer in listed.iter().flatten() {
-            if let Err(error) = lifecycle.import_transfer(transfer).await
-                && logged.insert(transfer.directory.clone())
+        for transfer in listed? {
+            if let Err(error) = lifecycle.import_transfer(&transfer).await
+                && self.logged.insert(transfer.directory.clone())
             {
                 let queued_in = transfer.directory.display();
                 tracing::error!(%queued_in, %error, "cannot import the mail of a deleted account; will retry");
             }
         }
-
-        tokio::time::sleep(DEBOUNCE).await;
-        let wait = if is_drained { Duration::MAX } else { REFRESH };
-        let _ = tokio::time::timeout(wait, changes.changed()).await;
+        Ok(if is_drained { Next::OnTrigger } else { Next::After(REFRESH) })
     }
 }
 

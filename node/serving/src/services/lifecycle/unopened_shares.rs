@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use auth::ListedUser;
 use config::Adoption;
@@ -15,45 +15,58 @@ use super::door::Purpose;
 use super::{AccountAdminError, Lifecycle};
 use crate::accounts::homes::foreign_store::ForeignStore;
 use crate::pool::Urgency;
+use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
-/// Accounts change their owners most often just after a start, so the interval doubles from round to round.
+/// Accounts change their owners most often just after a start, so the interval between two listings doubles.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The interval also grows with the users, so that the rounds' share of the processor does not.
+/// The interval also grows with the users, so that the listings' share of the processor does not.
 const PAUSE_PER_USER: Duration = Duration::from_millis(3);
 const MESSAGE_DIRECTORIES: [&str; 4] = ["cur", "new", "tmp", "storage"];
 const DEPTH_MAX: u32 = 16;
 
-/// Never returns.
-pub(super) async fn run(lifecycle: &Lifecycle) {
-    if lifecycle.registry.context().sharing.prefix.is_none()
-        || lifecycle.registry.storage().adoption == Adoption::Manual
-    {
-        return std::future::pending().await;
-    }
-    lifecycle.searched_homes().await;
+pub(super) struct UnopenedShares {
+    examined: HashSet<AccountId>,
+    /// When the users were last listed, or when the walk first asked for them.
+    listed_at: Option<Instant>,
+    interval: Duration,
+}
 
-    let mut examined: HashSet<AccountId> = HashSet::new();
-    let mut interval = INTERVAL_MIN;
-    loop {
-        tokio::time::sleep(interval).await;
+impl Default for UnopenedShares {
+    fn default() -> Self {
+        Self { examined: HashSet::new(), listed_at: None, interval: INTERVAL_MIN }
+    }
+}
+
+impl UnopenedShares {
+    /// The users to visit in this round. Most rounds spare the user database the listing.
+    pub(super) async fn due_users(&mut self, lifecycle: &Lifecycle) -> Vec<ListedUser> {
+        let context = lifecycle.registry.context();
+        let is_wanted = context.sharing.prefix.is_some() && context.storage.adoption != Adoption::Manual;
+        if !is_wanted || self.listed_at.get_or_insert_with(time::now).elapsed() < self.interval {
+            return Vec::new();
+        }
+
         let users = lifecycle.auth.users().await.unwrap_or_default();
         let least = PAUSE_PER_USER.saturating_mul(users.len().try_into().unwrap_or(u32::MAX));
-        interval = (interval * 2).max(least).min(INTERVAL_MAX);
+        self.interval = (self.interval * 2).max(least).min(INTERVAL_MAX);
+        self.listed_at = Some(time::now());
+        users
+    }
 
-        for listed in users {
-            tokio::task::coop::consume_budget().await;
-            let id = account_id(&listed.account);
-            let is_known = examined.contains(&id) || lifecycle.directory.catalog.read().get(id).is_some();
-            if is_known || lifecycle.router.is_moving_or_remote(id) {
-                continue;
-            }
-            match Urgency::Bulk.scope(lifecycle.adopt_if_sharing(&listed)).await {
-                Ok(()) => drop(examined.insert(id)),
-                Err(error) => {
-                    tracing::debug!(user = listed.user.as_str(), %error, "cannot look for shared mailboxes; will retry")
-                }
+    pub(super) async fn visit(&mut self, lifecycle: &Lifecycle, listed: &ListedUser) {
+        tokio::task::coop::consume_budget().await;
+        let id = account_id(&listed.account);
+        let is_known = self.examined.contains(&id) || lifecycle.directory.catalog.read().get(id).is_some();
+        if is_known || lifecycle.router.is_moving_or_remote(id) {
+            return;
+        }
+
+        match Urgency::Bulk.scope(lifecycle.adopt_if_sharing(listed)).await {
+            Ok(()) => drop(self.examined.insert(id)),
+            Err(error) => {
+                tracing::debug!(user = listed.user.as_str(), %error, "cannot look for shared mailboxes; will retry")
             }
         }
     }

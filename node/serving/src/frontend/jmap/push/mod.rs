@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use account::Snapshot;
+use async_trait::async_trait;
 use auth::app_password::AppPassword;
 use auth::authenticator::standing::MarkScope;
 use auth::passdb::Network;
@@ -18,10 +19,12 @@ use auth::{Authenticator, Unavailable};
 use http_client::{PublicClient, TlsConfig, is_public};
 use jmap::States;
 use jmap::push::{CredentialKind, PushCredential, PushKeys, PushSubscription, changed_states};
+use jobs::{Job, Next, Runner, Trigger};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use crate::accounts::observers::pushes::PendingPush;
+use crate::accounts::observers::pushes::PushQueue;
 use crate::services::Services;
 use crate::time;
 use crypto::DeviceKeys;
@@ -61,8 +64,38 @@ enum Attempt {
     Failed(String),
 }
 
+struct SendPushes {
+    pusher: Arc<Pusher>,
+    queue: Arc<PushQueue>,
+}
+
+#[async_trait]
+impl Job for SendPushes {
+    fn name(&self) -> String {
+        "send JMAP's pushes".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::always()
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        for account in self.queue.next().await {
+            let pusher = Arc::clone(&self.pusher);
+            let queue = Arc::clone(&self.queue);
+            tokio::spawn(async move {
+                while let Some(push) = queue.take(account) {
+                    pusher.send_all(push).await;
+                    tokio::time::sleep(PAUSE).await;
+                }
+            });
+        }
+        Ok(Next::OnTrigger)
+    }
+}
+
 impl Pusher {
-    pub(super) fn start(options: PushOptions, services: &Services) -> Arc<Self> {
+    pub(super) fn start(options: PushOptions, services: &Services, jobs: &Runner) -> Arc<Self> {
         let PushOptions { key, contact, allowed_networks, tls } = options;
         let is_allowed = move |address| {
             is_public(address) || allowed_networks.iter().any(|network| network.contains(address))
@@ -75,22 +108,9 @@ impl Pusher {
             requests: Semaphore::new(REQUESTS_MAX),
         });
 
-        let sender = Arc::clone(&pusher);
-        let queue = services.registry.context().pushes.clone().unwrap_or_default();
-        tokio::spawn(async move {
-            loop {
-                for account in queue.next().await {
-                    let sender = Arc::clone(&sender);
-                    let queue = Arc::clone(&queue);
-                    tokio::spawn(async move {
-                        while let Some(push) = queue.take(account) {
-                            sender.send_all(push).await;
-                            tokio::time::sleep(PAUSE).await;
-                        }
-                    });
-                }
-            }
-        });
+        if let Some(queue) = services.registry.context().pushes.clone() {
+            jobs.start(SendPushes { pusher: Arc::clone(&pusher), queue });
+        }
         pusher
     }
 

@@ -1,0 +1,148 @@
+//! Starts a node's background jobs. A new job gets a line here, or in the list of its module.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use async_trait::async_trait;
+use jobs::{Job, Next, Trigger};
+use locking::Locking;
+use nfs_compat::traffic::MountStats;
+use replication::standby::WatchPromotion;
+use tokio::sync::watch;
+
+use super::cluster_log::LogCluster;
+use super::reconfigure::follow_settings::FollowSettings;
+use super::{NodeContext, follow_roster, options};
+use crate::accounts::Registry;
+use crate::accounts::admission::suspended::RefuseQueuedRequests;
+use crate::accounts::homes::caches::PruneCaches;
+use crate::admin::backup::schedule::BackupSchedule;
+use crate::admin::revocation::FollowRevocations;
+use crate::cluster::router::{Router, SignalMovedSessions};
+use crate::context::report::SampleHealth;
+use crate::frontend::adopted_subscriptions::PassOnSubscriptions;
+use crate::pool::Pool;
+use crate::rebalance::Balance;
+use crate::rebalance::drain_idle::TransferIdleBuckets;
+use crate::rebalance::evacuate::Evacuate;
+use crate::rebalance::handover::StartHandovers;
+use crate::relay::ProbeRelay;
+use crate::time::ClockStepDetector;
+use crate::time::trusted::RecordTime;
+use crate::volume::ballast::Ballast;
+use crate::volume::monitor::VolumeProber;
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// The jobs run until the node has ended, except that no backup goes on once it is `stopping`.
+pub(super) fn start(
+    node: &Arc<NodeContext>,
+    mount_stats: Option<MountStats>,
+    stopping: &watch::Receiver<bool>,
+) -> Result<()> {
+    let NodeContext { config, jobs, locking, services, .. } = &**node;
+
+    services.lifecycle.start_jobs(jobs, locking);
+    node.replicator.start(node.clone(), jobs);
+    if services.standby.is_configured() {
+        jobs.start(WatchPromotion::new(node.clone()));
+    }
+
+    jobs.start(StartHandovers(Arc::clone(services)));
+    jobs.start(TransferIdleBuckets(Arc::clone(services)));
+    jobs.start(SignalMovedSessions {
+        router: services.router.clone(),
+        sessions: Arc::clone(&services.sessions),
+    });
+    jobs.start(FollowAddresses { locking: locking.clone(), router: services.router.clone() });
+    if node.balances {
+        jobs.start(Balance::new(locking.clone(), Arc::clone(&node.metrics)));
+        jobs.start(LogCluster::new(locking.clone()));
+        jobs.start(Evacuate {
+            locking: locking.clone(),
+            volume: Arc::clone(&node.volume),
+            weight: config.node.weight,
+        });
+    }
+
+    jobs.start(TickAccounts(Arc::clone(&services.registry)));
+    jobs.start(RefuseQueuedRequests(Arc::clone(&services.registry)));
+    jobs.start(PruneCaches {
+        fs: Arc::clone(&node.fs),
+        directory: services.registry.context().caches.clone(),
+    });
+    jobs.start(VolumeProber {
+        monitor: Arc::clone(&node.volume),
+        schedule: Default::default(),
+        thread: Pool::start("volume-watch", 1)?,
+        fs: Arc::clone(&node.fs),
+        root: config.mail.root.clone(),
+        spool: Arc::clone(&services.spool),
+        ballast: Arc::new(Ballast::new(&config.mail.root, options::limits(config))),
+        mount_stats: mount_stats.map(Arc::new),
+    });
+
+    jobs.start(ClockStepDetector::from_now());
+    jobs.start(RecordTime::new(Arc::clone(&node.fs), config.node.state_dir.clone()));
+    jobs.start(FollowRevocations(Arc::clone(node)));
+    jobs.start(SampleHealth::new(Arc::clone(node)));
+
+    if let Some(every) = config.backup.every {
+        jobs.until(stopping.clone()).start(BackupSchedule { node: Arc::clone(node), every });
+    }
+    if let Some(relay) = &services.relay {
+        jobs.start(ProbeRelay::new(Arc::clone(relay), options::sending::probing(config)));
+    }
+    if config.acl.adopt_owners_subscriptions {
+        jobs.start(PassOnSubscriptions::new(Arc::clone(services)));
+    }
+    if config.can_invite() {
+        follow_roster::start_jobs(node);
+        jobs.start(FollowSettings(Arc::clone(node)));
+    }
+    Ok(())
+}
+
+struct TickAccounts(Arc<Registry>);
+
+#[async_trait]
+impl Job for TickAccounts {
+    fn name(&self) -> String {
+        "schedule the accounts' upkeep".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(TICK)
+    }
+
+    async fn step(&mut self) -> Result<Next> {
+        self.0.tick();
+        Ok(Next::OnTrigger)
+    }
+}
+
+/// Keeps the router's addresses up to date, including those of nodes added by command.
+struct FollowAddresses {
+    locking: Locking,
+    router: Router,
+}
+
+#[async_trait]
+impl Job for FollowAddresses {
+    fn name(&self) -> String {
+        "follow the members' addresses".into()
+    }
+
+    /// The map changes in bursts, but membership rarely changes.
+    fn trigger(&self) -> Trigger {
+        Trigger::on(self.locking.map_changes()).with_rest(TICK)
+    }
+
+    async fn step(&mut self) -> Result<Next> {
+        for node in self.locking.nodes() {
+            self.router.update_address(node.id.0, &node.address);
+        }
+        Ok(Next::OnTrigger)
+    }
+}

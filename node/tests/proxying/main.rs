@@ -9,6 +9,7 @@
     reason = "a test is a stranger with files, sockets and clocks of its own, and stops at what it does not expect"
 )]
 
+mod background;
 mod busy;
 mod deliveries;
 mod extensions;

@@ -10,8 +10,10 @@ use account::api::fencing::{Volume, WatchedVolume};
 use account::owner::admin::verify::BodyVerifier;
 use account::{Owner, Refused, Request, Snapshot};
 use model::Epoch;
+use store::paths::Home;
 use tokio::sync::oneshot;
 
+use super::queue::Phase;
 use super::{Account, BATCH_MAX, ReplySender, accept_loss, now};
 use crate::accounts::error::AccountError;
 use crate::accounts::registry::backup_only::is_capture;
@@ -45,10 +47,10 @@ impl Job for Account {
         let running = self.load.enter();
         let batch = self.take_batch();
         // Take the owner out while it works. A panic then drops it, and the account is reopened from disk.
-        let owner = self.owner.lock().take();
+        let owner = self.opened.owner.lock().take();
         let worked = catch_unwind(AssertUnwindSafe(|| self.run_batch(owner, batch)));
         match worked {
-            Ok(owner) => *self.owner.lock() = self.within_budget(owner),
+            Ok(owner) => *self.opened.owner.lock() = self.within_budget(owner),
             Err(why) => self.reset_after_panic(&*why),
         }
 
@@ -153,7 +155,11 @@ impl Account {
             owner = self.drop_if_taken_over(owner);
             owner = self.drop_if_broken(owner.and_then(|open| self.rest_or_close(open)));
         }
-        self.queue.lock().was_idle = is_unused && owner.is_none();
+        if is_unused && owner.is_none() {
+            self.queue.lock().advance(Phase::Idle);
+        } else {
+            self.queue.lock().resume(Phase::Idle);
+        }
 
         if let Some(sender) = batch.hold {
             if let Some(open) = &mut owner {
@@ -161,21 +167,20 @@ impl Account {
                 self.finish_batch(open);
                 self.note_last_version(open);
             }
-            self.queue.lock().held = true;
-            // The handover stopped waiting, so the bucket stays and the account resumes.
-            if sender.send(()).is_err() {
-                self.queue.lock().held = false;
-            }
+            self.enter(Phase::Paused, sender);
         }
-
         if let Some(sender) = batch.close {
-            self.queue.lock().closed = true;
-            // The caller stopped waiting, so the account stays in the registry and must remain usable.
-            if sender.send(()).is_err() {
-                self.queue.lock().closed = false;
-            }
+            self.enter(Phase::Closed, sender);
         }
         owner
+    }
+
+    /// If the caller has stopped waiting, the account stays here and must remain usable.
+    fn enter(&self, phase: Phase, caller: oneshot::Sender<()>) {
+        let mut queue = self.queue.lock();
+        if caller.send(()).is_ok() {
+            queue.advance(phase);
+        }
     }
 
     /// Drops an owner that no longer knows what is committed.
@@ -192,10 +197,26 @@ impl Account {
         None
     }
 
+    /// Drops an owner before it writes to a store that is not its own any more. The next open says why.
+    fn drop_if_taken_over(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
+        let owner = owner?;
+        if self.residence.is_resting() && !self.home_facts.has_dovecots_files.load(Ordering::Relaxed) {
+            return Some(owner);
+        }
+
+        let checked =
+            Home::recognise(&*self.fs, self.home()).map(|home| self.files().check_other_server(&home));
+        if matches!(checked, Ok(Err(AccountError::OtherServer { .. }))) {
+            self.mark_closed();
+            return None;
+        }
+        Some(owner)
+    }
+
     /// Drops the owner if its epoch has ended. The next owner does the pending write-back.
     pub(super) fn drop_if_fenced(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         if owner.is_some() && self.epoch_is_over() {
-            self.fenced.count();
+            self.scheduler.fenced.count();
             self.mark_closed();
             return None;
         }
@@ -238,10 +259,10 @@ impl Account {
 
     /// Clears the published state after the owner has been dropped.
     pub(super) fn mark_closed(&self) {
-        *self.reader.lock() = None;
+        *self.opened.reader.lock() = None;
         self.unload_indexes();
         self.residence.clear();
-        self.epoch.store(0, Ordering::Relaxed);
+        self.opened.epoch.store(0, Ordering::Relaxed);
         self.times.pending_bodies.store(0, Ordering::Relaxed);
         self.snapshot.send_replace(None);
     }
@@ -282,13 +303,13 @@ impl Account {
     /// hold its lease and the epoch under which the account was opened.
     pub fn may_serve(&self) -> bool {
         self.shared.volume == Volume::Private
-            || (self.epoch.load(Ordering::Relaxed) != 0 && !self.epoch_is_over())
+            || (self.opened.epoch.load(Ordering::Relaxed) != 0 && !self.epoch_is_over())
     }
 
     /// Whether this node has lost the epoch under which the owner was opened. On a private volume nobody can have taken
     /// over, so an owner outlasts a late lease (L-CM4).
     pub(super) fn epoch_is_over(&self) -> bool {
-        let epoch = self.epoch.load(Ordering::Relaxed);
+        let epoch = self.opened.epoch.load(Ordering::Relaxed);
         self.shared.volume == Volume::Shared
             && epoch != 0
             && !self.shared.epochs.holds(self.id, Epoch::from_u64(epoch))
@@ -310,9 +331,9 @@ impl Account {
         let asked = !queue.waiting.is_empty() || !queue.opening.is_empty() || !queue.verifying.is_empty();
         let asked = asked || !queue.loss_requests.is_empty();
         let due = asked || queue.tick || queue.reopen || queue.close.is_some() || queue.hold.is_some();
-        let more = !queue.held && due;
+        let more = queue.may_start_batch() && due;
         queue.scheduled = more;
-        if more && let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade()) {
+        if more && let (Some(pool), Some(this)) = (self.scheduler.pool.upgrade(), self.this.upgrade()) {
             queue.queued_as = Some(queue.urgency);
             pool.queue(queue.urgency, this);
         }

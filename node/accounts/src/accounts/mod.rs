@@ -24,6 +24,7 @@ pub mod observers;
 pub mod open_retry;
 mod other_users;
 mod own_autoexpunge;
+mod queue;
 pub mod quota;
 pub mod registry;
 pub mod removal;
@@ -67,15 +68,18 @@ use crate::accounts::registry::usage::AccountActivity;
 use crate::accounts::sieve_lock::SieveLocks;
 use crate::budgets::descriptors::AccountSlots;
 use crate::budgets::load::AccountLoad;
-use crate::pool::{Job, Pool, Urgency};
+use crate::pool::{Job, Urgency};
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use crate::volume::monitor::VolumeMonitor;
 use crate::volume::restored::RestoredTree;
 use admission::rollback_check;
+use homes::account_files::{AccountFiles, HomeFacts};
 use homes::{caches, storage};
+use observers::listed_hold::ListedHold;
 use observers::{announce, attention, text_index, virtuals};
+use queue::{Phase, Queue};
 pub use registry::Registry;
 use registry::timers::AccountTimers;
 
@@ -160,34 +164,66 @@ pub struct Account {
     location: AccountLocation,
     /// For the home and the store ([`homes::owners`]).
     pub fs: Arc<dyn Fs>,
-    /// True if the last lookup gave the home of `mail.account_dir`.
-    pub has_default_home: AtomicBool,
-    /// True once `roost adopt` has been run for this account.
-    pub may_adopt: AtomicBool,
-    /// True if the store had Dovecot's indexes at the last look ([`homes::other_server::evidence`]).
-    has_dovecots_files: AtomicBool,
-    /// The permit to keep files open between batches.
-    slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
+    pub home_facts: HomeFacts,
     shared: Arc<RegistryContext>,
-    pool: Weak<Pool>,
-    fenced: Arc<registry::fenced::FencedOwners>,
-    watchlist: Arc<registry::watchlist::Watchlist>,
+    scheduler: Arc<registry::Scheduler>,
     this: Weak<Account>,
     queue: Mutex<Queue>,
     pub load: Arc<AccountLoad>,
+    opened: OpenState,
+    snapshot: watch::Sender<Option<Arc<Snapshot>>>,
+    pub locks: AccountLocks,
+    pub activity: Arc<AccountActivity>,
+    pub quota: AccountQuota,
+    pub virtuals: virtuals::AccountVirtuals,
+    text: text_index::AccountText,
+    hold: ListedHold,
+    pub shares: share_index::AccountShares,
+    announcements: announce::Announcements,
+    /// The number of messages, which is also updated while the account is opening.
+    pub messages: Arc<AtomicU64>,
+    times: AccountTimers,
+    residence: registry::residence::Residence,
+    backups: registry::backup_only::Backups,
+    troubles: Mutex<attention::Troubles>,
+    opening: AccountOpener,
+    /// The state of the rollback check against the peer sites.
+    rollback_check: rollback_check::RollbackCheck,
+}
+
+/// The owner, and what the other threads know of it.
+struct OpenState {
     owner: Mutex<Option<Box<Owner>>>,
     /// Epoch of the owner, 0 without one.
     epoch: AtomicU64,
+    reader: Mutex<Option<Reader>>,
+    /// The permit to keep files open between batches.
+    slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
     /// The version of the users' history that the snapshot reflects.
     users_version: AtomicU64,
-    /// Identifies the directory of the owner's journal ([`homes::presence`]).
-    journal_inode: AtomicU64,
-    snapshot: watch::Sender<Option<Arc<Snapshot>>>,
-    reader: Mutex<Option<Reader>>,
     /// Whether the store hard-links new messages from the spool.
     links: AtomicBool,
     /// Whether the owner has to see rescan requests ([`admission::rescans`]).
     needs_rescans: AtomicBool,
+}
+
+impl Default for OpenState {
+    fn default() -> Self {
+        Self {
+            owner: Mutex::default(),
+            epoch: AtomicU64::new(0),
+            reader: Mutex::default(),
+            slot: Mutex::default(),
+            users_version: AtomicU64::new(0),
+            links: AtomicBool::new(true),
+            needs_rescans: AtomicBool::new(true),
+        }
+    }
+}
+
+/// For work that spans several requests to the owner.
+#[derive(Default)]
+pub struct AccountLocks {
     /// POP3's exclusive lock (RFC 1939 §3).
     pub maildrop: Arc<maildrop::Maildrop>,
     /// Held during an import from another server.
@@ -197,65 +233,7 @@ pub struct Account {
     /// True once the account is known not to await a restore ([`admission::restore_mark`]).
     is_unmarked: tokio::sync::Mutex<bool>,
     /// Serializes deliveries that depend on the Sieve history.
-    pub sieve_locks: SieveLocks,
-    pub activity: Arc<AccountActivity>,
-    pub quota: AccountQuota,
-    pub virtuals: virtuals::AccountVirtuals,
-    text: text_index::AccountText,
-    /// The legal hold that was last copied to the site's list.
-    listed_hold: Mutex<Option<Vec<u8>>>,
-    is_held: AtomicBool,
-    pub shares: share_index::AccountShares,
-    announcements: announce::Announcements,
-    /// The number of messages, which is also updated while the account is opening.
-    pub messages: Arc<AtomicU64>,
-    times: AccountTimers,
-    residence: registry::residence::Residence,
-    /// The number of backups that read the account.
-    backups: AtomicU64,
-    backup_only: Mutex<Option<registry::backup_only::BackupOnly>>,
-    troubles: Mutex<attention::Troubles>,
-    opening: AccountOpener,
-    /// The state of the rollback check against the peer sites.
-    rollback_check: rollback_check::RollbackCheck,
-}
-
-#[derive(Default)]
-struct Queue {
-    waiting: Vec<(Request, ReplySender)>,
-    /// Callers waiting for the account to open.
-    opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, AccountError>>>,
-    verifying: Vec<oneshot::Sender<BodyVerifier>>,
-    loss_requests: Vec<accept_loss::LossRequest>,
-    tick: bool,
-    /// Open the account even though no request needs it.
-    reopen: bool,
-    close: Option<oneshot::Sender<()>>,
-    /// A request to pause for a handover. Signalled once the work in progress has finished.
-    hold: Option<oneshot::Sender<()>>,
-    /// True if the last batch closed the account because it was unused.
-    was_idle: bool,
-    /// True while the account is paused.
-    held: bool,
-    /// True while the account is in the pool's queue or running.
-    scheduled: bool,
-    /// The urgency with which the account is in the pool's queue.
-    queued_as: Option<Urgency>,
-    /// The highest urgency of the work above.
-    urgency: Urgency,
-    closed: bool,
-    /// True if the account was closed because it moved or was retired.
-    left: bool,
-    /// True if the account was closed for a deletion or a rename.
-    is_retiring: bool,
-    quiet: Option<registry::watchlist::Quiet>,
-}
-
-impl Queue {
-    /// The number of callers that wait for the owner.
-    fn requests(&self) -> usize {
-        self.waiting.len() + self.opening.len()
-    }
+    pub sieve: SieveLocks,
 }
 
 impl Account {
@@ -275,52 +253,55 @@ impl Account {
             user: user.to_owned(),
             location,
             fs: Arc::new(fs),
-            has_default_home: AtomicBool::new(false),
-            may_adopt: AtomicBool::new(false),
-            has_dovecots_files: AtomicBool::new(false),
-            slot: Mutex::default(),
+            home_facts: HomeFacts::default(),
             shared: Arc::clone(&registry.shared),
-            pool: Arc::downgrade(&registry.pool),
-            fenced: Arc::clone(&registry.fenced),
-            watchlist: Arc::clone(&registry.watchlist),
+            scheduler: Arc::clone(&registry.scheduler),
             this: this.clone(),
             queue: Mutex::default(),
             load,
-            owner: Mutex::default(),
-            epoch: AtomicU64::new(0),
-            users_version: AtomicU64::new(0),
-            journal_inode: AtomicU64::default(),
+            opened: OpenState::default(),
             snapshot: watch::Sender::new(None),
-            reader: Mutex::default(),
-            links: AtomicBool::new(true),
-            needs_rescans: AtomicBool::new(true),
-            messages: Arc::default(),
-            maildrop: Arc::default(),
-            importing: tokio::sync::Mutex::default(),
-            refilling: tokio::sync::Mutex::default(),
-            is_unmarked: tokio::sync::Mutex::default(),
-            sieve_locks: SieveLocks::default(),
+            locks: AccountLocks::default(),
             activity: Arc::default(),
             quota: AccountQuota::default(),
             virtuals: virtuals::AccountVirtuals::new(&registry.shared.virtuals),
             text: Default::default(),
-            listed_hold: Mutex::default(),
-            is_held: Default::default(),
+            hold: ListedHold::default(),
             shares: Default::default(),
             announcements: Default::default(),
+            messages: Arc::default(),
             times: AccountTimers::default(),
             residence: Default::default(),
-            backups: AtomicU64::new(0),
-            backup_only: Mutex::default(),
+            backups: Default::default(),
             troubles: Mutex::default(),
             opening: AccountOpener::default(),
             rollback_check,
         })
     }
 
+    pub fn files(&self) -> AccountFiles<'_> {
+        AccountFiles {
+            id: self.id,
+            key: &self.key,
+            generation: self.generation(),
+            user: &self.user,
+            location: &self.location,
+            fs: &self.fs,
+            facts: &self.home_facts,
+            shared: &self.shared,
+        }
+    }
+
+    /// Whether the open account is under a legal hold.
+    pub async fn is_held(self: &Arc<Self>) -> Result<bool, Refused> {
+        // The owner replies after it has published its state.
+        self.replica().sync_status().await?;
+        Ok(self.hold.is_held())
+    }
+
     /// Whether the account has moved to another node. If it returns, it gets a new `Account`.
     pub fn has_moved(&self) -> bool {
-        self.queue.lock().left
+        self.queue.lock().phase() == Phase::Left
     }
 
     /// Whether the account holds a public namespace.
@@ -330,7 +311,7 @@ impl Account {
 
     /// Whether this handle is closed for good.
     pub fn is_retired(&self) -> bool {
-        self.queue.lock().closed
+        self.queue.lock().is_closed()
     }
 
     /// Refuses the queued requests and drops the owner. The last snapshot remains for the sessions that
@@ -339,9 +320,7 @@ impl Account {
         let (waiting, opening) = {
             let mut queue = self.queue.lock();
             self.end_quiet(&mut queue);
-            queue.closed = true;
-            queue.left = true;
-            queue.held = true;
+            queue.advance(Phase::Left);
             (std::mem::take(&mut queue.waiting), std::mem::take(&mut queue.opening))
         };
 
@@ -355,9 +334,9 @@ impl Account {
 
         // The next owner does the pending write-back and detects any missing changes.
         self.opening.reset(&self.shared.metrics);
-        *self.owner.lock() = None;
-        *self.slot.lock() = None;
-        *self.reader.lock() = None;
+        *self.opened.owner.lock() = None;
+        *self.opened.slot.lock() = None;
+        *self.opened.reader.lock() = None;
         self.residence.clear();
     }
 
@@ -373,7 +352,7 @@ impl Account {
 
     pub fn reader(&self) -> Option<Reader> {
         let attachments = self.attachment_cache().map(|cache| Arc::clone(cache) as _);
-        Some(self.reader.lock().clone()?.with_attachments(attachments))
+        Some(self.opened.reader.lock().clone()?.with_attachments(attachments))
     }
 
     /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that
@@ -440,7 +419,7 @@ impl Account {
 
     fn schedule_as(&self, urgency: Urgency, change: impl FnOnce(&mut Queue)) -> bool {
         let mut queue = self.queue.lock();
-        if queue.closed {
+        if queue.is_closed() {
             return false;
         }
 
@@ -448,9 +427,11 @@ impl Account {
         change(&mut queue);
         let urgency = urgency.min(queue.urgency);
         queue.urgency = urgency;
-        let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade()) else { return true };
+        let (Some(pool), Some(this)) = (self.scheduler.pool.upgrade(), self.this.upgrade()) else {
+            return true;
+        };
 
-        if !queue.scheduled && !queue.held {
+        if !queue.scheduled && queue.may_start_batch() {
             queue.scheduled = true;
             queue.queued_as = Some(urgency);
             // The worker's first step takes this lock. A less urgent job keeps it, so that a promotion finds the job.
@@ -515,7 +496,7 @@ impl Account {
         let shared = &self.shared;
         let fs = Arc::clone(&self.fs);
         let scripts = self.location.script_paths(shared.personal_scripts.as_ref(), &self.user);
-        let home = home.with_scripts(scripts).with_storage(self.storage_options()?);
+        let home = home.with_scripts(scripts).with_storage(self.files().storage_options()?);
 
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
@@ -524,11 +505,11 @@ impl Account {
 
         let format = format::of_account(&fs, &home, shared.format, epoch)?;
         let can_link = shared.directory.owners.of_account(self.id)?.is_none();
-        self.links.store(format.links_files() && can_link, Ordering::Relaxed);
+        self.opened.links.store(format.links_files() && can_link, Ordering::Relaxed);
         let (cache, paging) =
             caches::of_account(&shared.fs, &shared.storage.cache_fs, &shared.caches, self.id);
 
-        let mut limits = Limits { retention: self.retention(), ..shared.limits.clone() };
+        let mut limits = Limits { retention: self.files().retention(), ..shared.limits.clone() };
         own_autoexpunge::apply(&self.location.autoexpunge, &mut limits.autoexpunge);
         let mut configured = shared.configured.clone();
         if self.is_public() {
@@ -569,10 +550,10 @@ impl Account {
         shared.metrics.accounts_opened.inc();
         self.troubles.lock().opened();
         self.forget_journal();
-        self.epoch.store(epoch.get(), Ordering::Relaxed);
+        self.opened.epoch.store(epoch.get(), Ordering::Relaxed);
 
-        self.users_version.store(0, Ordering::Release);
-        *self.reader.lock() = Some(owner.reader());
+        self.opened.users_version.store(0, Ordering::Release);
+        *self.opened.reader.lock() = Some(owner.reader());
         self.publish(&owner);
         shared.replicator.on_account_opened(&self.user);
 
@@ -586,14 +567,14 @@ impl Account {
 
     /// Schedules an attempt to open the account after `wait`, even if no request needs it.
     fn schedule_reopen(&self, wait: Duration) {
-        if let Some(pool) = self.pool.upgrade() {
+        if let Some(pool) = self.scheduler.pool.upgrade() {
             pool.queue_after(wait, Arc::new(Reopen(self.this.clone())));
         }
     }
 
     fn publish(&self, owner: &Owner) {
         self.note_journal(owner);
-        self.needs_rescans.store(owner.needs_rescans(), Ordering::Release);
+        self.opened.needs_rescans.store(owner.needs_rescans(), Ordering::Release);
         let mut lane = Lane::Backlog;
         let is_new = self.snapshot.send_if_modified(|held| {
             let new = owner.snapshot();
@@ -611,7 +592,7 @@ impl Account {
         if is_new && let Some(this) = self.this.upgrade() {
             this.offer_to_peers(owner.snapshot().lsn, lane);
             self.report_usage();
-            self.list_hold(owner);
+            self.hold.update(self.files(), owner);
             self.index_shares(&owner.snapshot());
         }
     }

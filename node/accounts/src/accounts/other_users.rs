@@ -46,7 +46,7 @@ impl Account {
 
     /// Whether a user was renamed or deleted since [`Self::follow_users`].
     pub(super) fn has_stale_users(&self) -> bool {
-        self.users_version.load(Ordering::Acquire) != self.shared.directory.version()
+        self.opened.users_version.load(Ordering::Acquire) != self.shared.directory.version()
     }
 
     pub(super) fn follow_users(&self, owner: &mut Owner) {
@@ -64,6 +64,6 @@ impl Account {
         }
 
         self.publish(owner);
-        self.users_version.store(version, Ordering::Release);
+        self.opened.users_version.store(version, Ordering::Release);
     }
 }

@@ -86,7 +86,7 @@ async fn change(
     if reason.is_none() {
         // A crash during an earlier release can have left the file.
         let fs = Arc::clone(&context.running.fs);
-        let file = one.account.hold_file();
+        let file = one.account.files().hold_file();
         let was_listed =
             services.threads.run(Whose::Node, IoClass::Command, move || fs.unlink(&file).is_ok()).await?;
         if !was_held && !was_listed {

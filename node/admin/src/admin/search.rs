@@ -53,7 +53,7 @@ pub async fn expunged(context: &AdminContext, one: &OpenAccount) -> Result<Searc
     let ExpungedMail(mailboxes) = one.account.list_expunged().await?;
     if mailboxes.is_empty()
         && context.running.config.mail.hold_expunged.length.is_zero()
-        && one.account.retention().is_zero()
+        && one.account.files().retention().is_zero()
     {
         return Err(AdminError::new(
             ErrorKind::NotFound,

@@ -66,7 +66,7 @@ pub async fn run(context: &AdminContext, one: &OpenAccount, job: &SyncJob) -> Re
     let (progress, mut seen) = watch::channel(SyncProgress::default());
     let account = Arc::clone(&one.account);
     let environment = SyncEnvironment {
-        storage: Arc::new(move |id| account.storage_of_copy(id)),
+        storage: Arc::new(move |id| account.files().storage_of_copy(id)),
         volume: one.services.clone(),
         fs: Arc::clone(&one.account.fs),
         sharing: one.services.sharing.prefix.clone(),
@@ -75,7 +75,7 @@ pub async fn run(context: &AdminContext, one: &OpenAccount, job: &SyncJob) -> Re
     };
 
     let running = async {
-        let _exclusive = one.account.importing.try_lock().map_err(|_| SyncError::Busy)?;
+        let _exclusive = one.account.locks.importing.try_lock().map_err(|_| SyncError::Busy)?;
         run_job(job, &*one.account, &environment, &progress).await
     };
     tokio::pin!(running);

@@ -159,7 +159,7 @@ impl Undelete<'_> {
             .running
             .services
             .threads
-            .run(Whose::Node, IoClass::Command, move || reading.read_deleted(&kept))
+            .run(Whose::Node, IoClass::Command, move || reading.files().read_deleted(&kept))
             .await?;
 
         let why = match read {
@@ -263,7 +263,7 @@ impl Undelete<'_> {
         account.avoid_history(saved.version());
         account.ensure_open().await.map_err(AdminError::try_again)?;
         let busy = |_| AdminError::try_again("another restore or sync of this account is running");
-        let _exclusive = account.importing.try_lock().map_err(busy)?;
+        let _exclusive = account.locks.importing.try_lock().map_err(busy)?;
 
         account
             .request(

@@ -312,8 +312,8 @@ impl Filter {
 
         // The MTA may resend this message during a redirect, or two copies may arrive at once. Evaluate again
         // under the locks, so that the second sees the history that the first has committed.
-        let _in_hand = account.sieve_locks.lock_message(arrival.steps.message()).await;
-        let turn = account.sieve_locks.lock_evaluation().await;
+        let _in_hand = account.locks.sieve.lock_message(arrival.steps.message()).await;
+        let turn = account.locks.sieve.lock_evaluation().await;
         input.snapshot =
             account.snapshot().ok_or_else(|| run_scripts::unavailable("the account was closed"))?;
         let (judged, _) = self.evaluate_scripts(&mut arrival, input).await?;

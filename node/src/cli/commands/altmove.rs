@@ -112,7 +112,7 @@ async fn move_direction(
     let account = context.open(record).await?.account;
     let home = services
         .threads
-        .run(Whose::Node, IoClass::Command, move || account.alternative_home(&alternative))
+        .run(Whose::Node, IoClass::Command, move || account.files().alternative_home(&alternative))
         .await?;
     let home = home.map_err(|error| {
         let kind = if matches!(error, AccountError::Home(_)) { ErrorKind::Usage } else { ErrorKind::Disk };
@@ -143,7 +143,7 @@ async fn move_files(
 
     let account = Arc::clone(&one.account);
     threads
-        .run(Whose::Node, IoClass::Command, move || account.claim_alternatives())
+        .run(Whose::Node, IoClass::Command, move || account.files().claim_alternatives())
         .await?
         .map_err(failed)?;
 

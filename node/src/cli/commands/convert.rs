@@ -92,6 +92,7 @@ pub(super) async fn convert(
 
     let _alone = one
         .account
+        .locks
         .importing
         .try_lock()
         .map_err(|_| AdminError::try_again("another conversion or import of this account is running"))?;

@@ -171,8 +171,8 @@ async fn finish_earlier(
     had_mail: bool,
 ) -> Result<(String, Value), AdminError> {
     let look = |account: &Account| {
-        let is_installed = account.install_handover()?;
-        let store = account.dovecot_store(&Home::recognise(&*account.fs, account.home())?)?;
+        let is_installed = account.files().install_handover()?;
+        let store = account.files().dovecot_store(&Home::recognise(&*account.fs, account.home())?)?;
         let Some(store) = store else { return Ok((is_installed, None)) };
         let found = store::dovecot::Location::recognise(&*account.fs, &store.at.root)?;
         Ok((is_installed, found.map(|_| store.described())))
@@ -210,8 +210,8 @@ async fn try_hand_back(
     let hand_back = HandBack::begin(context, user).await?;
     let account = context.open(record).await?.account;
     let prepare = |account: &Account| {
-        account.discard_handover()?;
-        account.stage()
+        account.files().discard_handover()?;
+        account.files().stage()
     };
     let staging = Arc::new(on_files(context, &account, prepare).await?);
 
@@ -228,7 +228,7 @@ async fn try_hand_back(
 
     let again = |error: AdminError| AdminError::new(error.kind, format!("{error}; repeat the command"));
     let handed_back = hand_back.finish().await.map_err(again)?;
-    if !on_files(context, &account, |account| Ok(account.install_handover()?)).await.map_err(again)? {
+    if !on_files(context, &account, |account| Ok(account.files().install_handover()?)).await.map_err(again)? {
         return Err(AdminError::try_again("the account was adopted again before its export was in place"));
     }
 
@@ -276,7 +276,7 @@ async fn export(
 
     let planned = Arc::clone(staging);
     let active = written.active_script.clone();
-    let plan = move |account: &Account| Ok(account.plan_handover(&planned, active.as_deref())?);
+    let plan = move |account: &Account| Ok(account.files().plan_handover(&planned, active.as_deref())?);
     let handover = on_files(context, account, plan).await?;
 
     account.rescan().await?;
@@ -287,7 +287,7 @@ async fn export(
         return Ok(None);
     }
 
-    on_files(context, account, move |account| Ok(account.save_handover(&handover)?)).await?;
+    on_files(context, account, move |account| Ok(account.files().save_handover(&handover)?)).await?;
     Ok(Some((snapshot, written)))
 }
 

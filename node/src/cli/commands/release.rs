@@ -145,7 +145,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
     let hand_back = if args.hand_back { Some(HandBack::begin(context, &user).await?) } else { None };
     if args.hand_back {
         let account = context.open(record).await?.account;
-        on_files(context, &account, |account| Ok(account.discard_handover()?)).await?;
+        on_files(context, &account, |account| Ok(account.files().discard_handover()?)).await?;
     }
 
     let destination = Destination { root: dir.clone(), to: to.into(), layout: None };

@@ -17,6 +17,7 @@ use store::volume_io::NotRun;
 use tokio::sync::oneshot;
 
 use super::{Account, WAITING_MAX};
+use crate::accounts::queue::Phase;
 use crate::pool::Urgency;
 
 impl Account {
@@ -74,8 +75,7 @@ impl Account {
                 if matches!(request, Request::Sync(_)) { Urgency::Bulk } else { Urgency::current() };
             let (sender, answer) = oneshot::channel();
             if !self.schedule_as(urgency, |queue| queue.waiting.push((request, sender))) {
-                let queue = self.queue.lock();
-                return Err(if queue.left || queue.is_retiring {
+                return Err(if self.queue.lock().phase() >= Phase::Retiring {
                     Refused::NotOwner
                 } else {
                     Refused::Unavailable("this node is stopping".into())

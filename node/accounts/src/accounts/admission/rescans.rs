@@ -14,7 +14,7 @@ use crate::time;
 impl Account {
     /// The reply to a rescan that can find nothing. Returns `None` if the owner has to see the request.
     pub(in crate::accounts) fn skip_rescan(&self, request: &Request) -> Option<AccountResponse> {
-        let needs_owner = self.needs_rescans.load(Ordering::Acquire) || !self.residence.is_awake();
+        let needs_owner = self.opened.needs_rescans.load(Ordering::Acquire) || !self.residence.is_awake();
         if request.scan().is_none() || needs_owner || self.has_moved() {
             return None;
         }
@@ -46,7 +46,7 @@ impl Account {
         let since_us = now_us.saturating_sub(self.times.last_scan_us.load(Ordering::Relaxed));
         self.shared.observe_us > 0
             && since_us >= self.shared.observe_us
-            && self.needs_rescans.load(Ordering::Acquire)
+            && self.opened.needs_rescans.load(Ordering::Acquire)
             && self.activity.is_any_selected()
     }
 

@@ -60,7 +60,7 @@ impl Account {
             return Ok(());
         }
 
-        let mut is_unmarked = self.is_unmarked.lock().await;
+        let mut is_unmarked = self.locks.is_unmarked.lock().await;
         // Boxed, because every session has a place for this future.
         if !*is_unmarked && Box::pin(self.restore_mark()).await?.is_some() {
             return Err(AccountError::Restoring);
@@ -89,7 +89,7 @@ impl Account {
     }
 
     pub async fn set_restore_mark(&self, mark: RestoreMark) -> Result<(), AccountError> {
-        let mut is_unmarked = self.is_unmarked.lock().await;
+        let mut is_unmarked = self.locks.is_unmarked.lock().await;
         *is_unmarked = false;
 
         let key = self.mark_key();

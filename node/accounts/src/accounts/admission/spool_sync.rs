@@ -15,7 +15,7 @@ use crate::volume::io_pool::{IoClass, Whose};
 impl Account {
     /// Whether the store links new messages, so that they must be files. True until the format is known.
     pub fn links_files(&self) -> bool {
-        self.links.load(Ordering::Relaxed)
+        self.opened.links.load(Ordering::Relaxed)
     }
 
     /// Syncs the request's new messages concurrently, which the owner would do serially. Errors are ignored,

@@ -10,8 +10,8 @@ use nfs_compat::Result;
 use super::directory::AccountDirectory;
 use super::files::names;
 use super::places::recorded_alternatives;
-use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::account_files::AccountFiles;
 
 impl AccountDirectory {
     /// The directory on `mail.alternative` that mirrors a home.
@@ -22,21 +22,21 @@ impl AccountDirectory {
 }
 
 /// All methods block.
-impl Account {
+impl AccountFiles<'_> {
     /// The directory on `volume` that the account's files move to.
     pub fn alternative_home(&self, volume: &Path) -> std::result::Result<PathBuf, AccountError> {
-        let recorded = recorded_alternatives(&self.fs, self.home())?;
+        let recorded = recorded_alternatives(self.fs, self.home())?;
         if let Some(home) =
             recorded.iter().filter_map(|store| store.parent()).find(|home| home.starts_with(volume))
         {
             return Ok(home.to_owned());
         }
 
-        Ok(self.shared.directory.homes.home_below(volume, self.home(), &self.user)?)
+        Ok(self.shared.directory.homes.home_below(volume, self.home(), self.user)?)
     }
 
     pub fn claim_alternatives(&self) -> Result<()> {
-        for store in recorded_alternatives(&self.fs, self.home())? {
+        for store in recorded_alternatives(self.fs, self.home())? {
             self.claimant().claim(&store)?;
         }
         Ok(())
@@ -48,7 +48,7 @@ impl Account {
         let Some(mirror) = directory.mirror_of(self.home()) else { return Ok(Vec::new()) };
 
         let mut stores = Vec::new();
-        for store in names(&*self.fs, &mirror)?.iter().map(|name| mirror.join(name)) {
+        for store in names(&**self.fs, &mirror)?.iter().map(|name| mirror.join(name)) {
             if directory.claimant_of(&store)? == Some(self.id) {
                 stores.push(store);
             }

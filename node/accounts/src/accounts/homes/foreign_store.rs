@@ -11,8 +11,8 @@ use store::paths::Home;
 
 use super::AccountLocation;
 use super::side_files::{self, SideFiles};
-use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::account_files::AccountFiles;
 
 pub enum ForeignStore {
     InPlace(Location),
@@ -66,14 +66,14 @@ impl AccountLocation {
     }
 }
 
-impl Account {
+impl AccountFiles<'_> {
     /// For an account without a journal: the store that may need [`Self::attach_side_files`]. Fails if the account has
     /// to wait for `roost adopt`.
     pub(super) fn store_to_adopt(&self) -> Result<Option<Location>, AccountError> {
-        let shared = &self.shared;
+        let shared = self.shared;
         let must_wait =
-            shared.storage.adoption == Adoption::Manual && !self.may_adopt.load(Ordering::Acquire);
-        let location = self.location.effective(shared.location.as_ref(), &self.user)?;
+            shared.storage.adoption == Adoption::Manual && !self.facts.may_adopt.load(Ordering::Acquire);
+        let location = self.location.effective(shared.location.as_ref(), self.user)?;
         let has_side_files = shared.storage.attachment_dir.is_some()
             || location.is_some_and(|at| {
                 at.index.is_some()
@@ -85,7 +85,7 @@ impl Account {
             return Ok(None);
         }
 
-        match self.location.foreign_store(&*self.fs, shared.location.as_ref(), &self.user)? {
+        match self.location.foreign_store(&**self.fs, shared.location.as_ref(), self.user)? {
             Some(_) if must_wait => Err(AccountError::NotAdopted),
             Some(ForeignStore::InPlace(store)) => Ok(Some(store)),
             Some(ForeignStore::Mbox(_)) | None => Ok(None),
@@ -94,16 +94,16 @@ impl Account {
 
     /// Makes the store's indexes, lists and attachments appear where every release looks for them.
     pub(super) fn attach_side_files(&self, store: &Location, home: &Home) -> Result<(), AccountError> {
-        let shared = &self.shared;
-        let fs = &*self.fs;
+        let shared = self.shared;
+        let fs = &**self.fs;
         let is_claimed = home.configured_store().is_some_and(|own| own.root == store.root);
         if !is_claimed && !store.root.starts_with(home.home()) {
             return Ok(());
         }
-        self.location.side_files(fs, shared.location.as_ref(), &self.user, store)?.install(fs)?;
+        self.location.side_files(fs, shared.location.as_ref(), self.user, store)?.install(fs)?;
 
         let attachments =
-            shared.storage.attachment_dir.as_ref().and_then(|path| path.expand(home.home(), &self.user));
+            shared.storage.attachment_dir.as_ref().and_then(|path| path.expand(home.home(), self.user));
         let link = home.home().join("attachments");
         if let Some(directory) = attachments.filter(|_| store.kind != StoreKind::Maildir)
             && fs.exists(&directory)?

@@ -11,14 +11,14 @@ use store::dovecot::StoreKind;
 use store::location::ConfiguredLocation;
 
 use super::files::{ROOST_DIRS, names};
-use crate::accounts::Account;
+use crate::accounts::homes::account_files::AccountFiles;
 
 const MARKER: &str = "roost-store";
 
-impl Account {
+impl AccountFiles<'_> {
     /// Does nothing if the home or the location already has a store, or if new accounts use the bucket.
     pub(super) fn create_dbox(&self, configured: &ConfiguredLocation) -> Result<()> {
-        let fs = &*self.fs;
+        let fs = &**self.fs;
         let home = &self.location.home;
         let link = match configured.kind {
             StoreKind::Maildir => return Ok(()),
@@ -52,7 +52,7 @@ impl Account {
     }
 
     fn can_link_to(&self, root: &Path) -> Result<bool> {
-        let fs = &*self.fs;
+        let fs = &**self.fs;
         let home = &self.location.home;
         let is_reserved =
             home.starts_with(root) || ROOST_DIRS.iter().any(|name| root.starts_with(home.join(name)));

@@ -14,7 +14,7 @@ use catalog::Entry;
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
 use store::dovecot::{HOME_STORES, Location};
-use store::location::{Claimant, ConfiguredLocation};
+use store::location::ConfiguredLocation;
 use store::paths::Home;
 
 use crate::accounts::error::AccountError;
@@ -33,17 +33,17 @@ impl Account {
         let state = self.home_state(&home)?;
         let is_new = state == HomeState::New;
         if state == HomeState::Used {
-            self.check_other_server(&home)?;
+            self.files().check_other_server(&home)?;
         }
         let entry = self.checked_entry(&home, state)?;
-        if is_new && entry.record.is_handed_back() && !self.may_adopt.load(Ordering::Acquire) {
+        if is_new && entry.record.is_handed_back() && !self.home_facts.may_adopt.load(Ordering::Acquire) {
             return Err(AccountError::NotAdopted);
         }
         if is_new {
             self.check_home_unheld()?;
         }
         self.shares.is_new.fetch_or(is_new && entry.applied == 0, Ordering::Relaxed);
-        let foreign = if is_new { self.store_to_adopt()? } else { None };
+        let foreign = if is_new { self.files().store_to_adopt()? } else { None };
         if state != HomeState::Used {
             self.rollback_check.known.exceed_uid_validity(entry.record.uid_validity);
         }
@@ -60,10 +60,10 @@ impl Account {
                 {
                     configured.create(fs)?;
                     if self.location.mail.is_some() {
-                        self.create_dbox(&configured)?;
+                        self.files().create_dbox(&configured)?;
                     }
                 }
-                home = configured.apply(fs, &self.location.home, &self.claimant())?;
+                home = configured.apply(fs, &self.location.home, &self.files().claimant())?;
             }
             Err(why) if is_new => return Err(why),
             // An unsupported location does not affect an account that already has a store.
@@ -74,7 +74,7 @@ impl Account {
         self.claim_new_store(&entry, &home, state)?;
         // A deleted user's indexes and lists outlive the store, and are not for the name's next user.
         if let Some(store) = foreign.filter(|_| entry.applied == 0 || entry.record.follows_hand_back()) {
-            self.attach_side_files(&store, &home)?;
+            self.files().attach_side_files(&store, &home)?;
         }
         self.record_placement(entry, &home, state)?;
         Ok(home)
@@ -144,7 +144,7 @@ impl Account {
             if let Some(holder) = directory.other_holder(path, self.id)? {
                 return Err(directory.place_taken(HeldPlace { path: path.clone(), holder }));
             }
-            self.claimant().claim(path)?;
+            self.files().claimant().claim(path)?;
         }
 
         if let Some(before) = before.filter(|_| has_moved) {
@@ -157,10 +157,6 @@ impl Account {
         self.location.configured_store(self.shared.location.as_ref(), &self.user).map_err(AccountError::from)
     }
 
-    pub(in crate::accounts) fn claimant(&self) -> Claimant<'_> {
-        self.shared.directory.claimant(self.id)
-    }
-
     pub fn home(&self) -> &std::path::Path {
         &self.location.home
     }
@@ -170,7 +166,7 @@ impl Account {
         &self,
         mailbox: &model::MailboxName,
     ) -> nfs_compat::Result<Option<std::path::PathBuf>> {
-        let home = Home::recognise(&*self.fs, self.home())?.with_storage(self.storage_options()?);
+        let home = Home::recognise(&*self.fs, self.home())?.with_storage(self.files().storage_options()?);
         let is_maildir = self.fs.exists(&home.maildir().join("cur"))?;
         Ok(is_maildir.then(|| store::format::maildir::directory_of(home.tree(), mailbox)))
     }
@@ -183,7 +179,7 @@ impl Account {
         }
 
         let fs = &*self.fs;
-        let claimant = self.claimant();
+        let claimant = self.files().claimant();
         match self.configured_location() {
             Ok(Some(configured))
                 if configured.find(fs).is_ok_and(|found| found.is_some())
@@ -276,7 +272,7 @@ impl Account {
 
         let found = match self.configured_location() {
             Ok(Some(configured)) if account.is_none() && !self.is_held_elsewhere(&configured)? => {
-                configured.apply(fs, home, &self.claimant())
+                configured.apply(fs, home, &self.files().claimant())
             }
             Ok(_) | Err(_) => Home::recognise(fs, home),
         };

@@ -1,5 +1,6 @@
 //! Maps a user to an account id and a home directory.
 
+pub mod account_files;
 mod alternative;
 pub mod caches;
 pub mod claims;

@@ -118,7 +118,7 @@ impl Account {
         // An account from before the catalog counts as older than all others.
         entry.record.create(if state == HomeState::New { time::unix_us() } else { 0 });
         let mut placement = self.placement(&entry, home);
-        placement.is_default_home |= self.has_default_home.load(Ordering::Relaxed);
+        placement.is_default_home |= self.home_facts.is_default.load(Ordering::Relaxed);
         if state == HomeState::New
             && directory.due_home(&Entry { placement: Some(placement.clone()), ..entry.clone() }).is_some()
         {

@@ -39,23 +39,25 @@ const TRACES: [&str; 7] = [
 impl Account {
     /// Remembers the journal's directory, once the owner has one. Blocking.
     pub(in crate::accounts) fn note_journal(&self, owner: &Owner) {
-        if self.journal_inode.load(Ordering::Acquire) == NO_JOURNAL && owner.snapshot().lsn > 0 {
+        if self.home_facts.journal_inode.load(Ordering::Acquire) == NO_JOURNAL && owner.snapshot().lsn > 0 {
             match self.fs.metadata(&Home::journal_in(self.home())) {
-                Ok(journal) => self.journal_inode.store(journal.inode, Ordering::Release),
-                Err(error) if error.is_not_found() => self.journal_inode.store(GONE, Ordering::Release),
+                Ok(journal) => self.home_facts.journal_inode.store(journal.inode, Ordering::Release),
+                Err(error) if error.is_not_found() => {
+                    self.home_facts.journal_inode.store(GONE, Ordering::Release)
+                }
                 Err(_) => {}
             }
         }
     }
 
     pub(in crate::accounts) fn forget_journal(&self) {
-        self.journal_inode.store(NO_JOURNAL, Ordering::Release);
+        self.home_facts.journal_inode.store(NO_JOURNAL, Ordering::Release);
     }
 
     /// Blocking.
     pub(in crate::accounts) fn drop_if_home_changed(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         let owner = owner?;
-        let inode = self.journal_inode.load(Ordering::Acquire);
+        let inode = self.home_facts.journal_inode.load(Ordering::Acquire);
         if !has_changed(inode, &self.fs.metadata(&Home::journal_in(self.home()))) {
             return Some(owner);
         }
@@ -70,7 +72,7 @@ impl Account {
 
     /// Whether the open account still has its home. A volume that does not answer is no sign of a removal.
     pub(in crate::accounts) async fn is_at_home(&self) -> bool {
-        let inode = self.journal_inode.load(Ordering::Acquire);
+        let inode = self.home_facts.journal_inode.load(Ordering::Acquire);
         let fs = Arc::clone(&self.fs);
         let volume = self.shared.volume;
         let journal = Home::journal_in(self.home());
@@ -82,7 +84,12 @@ impl Account {
         let is_gone = found.await.is_ok_and(|found| has_changed(inode, &found));
         if is_gone {
             // This fails if the account was reopened meanwhile.
-            let _ = self.journal_inode.compare_exchange(inode, GONE, Ordering::AcqRel, Ordering::Acquire);
+            let _ = self.home_facts.journal_inode.compare_exchange(
+                inode,
+                GONE,
+                Ordering::AcqRel,
+                Ordering::Acquire,
+            );
         }
         !is_gone
     }
@@ -132,7 +139,7 @@ impl Account {
     /// Whether there is mail in an mbox file outside the home, which the name's next user would adopt. Blocking.
     pub fn has_outside_mbox(&self) -> Result<bool> {
         let fs = &*self.fs;
-        let Some(mbox) = self.storage_options()?.mbox else { return Ok(false) };
+        let Some(mbox) = self.files().storage_options()?.mbox else { return Ok(false) };
         for file in mbox.files(fs)?.iter().filter(|file| !file.path.starts_with(self.home())) {
             if fs.exists(&file.path)? && fs.metadata(&file.path)?.length > 0 {
                 return Ok(true);
@@ -168,7 +175,7 @@ impl Account {
         if entry.applied == 0 || self.shared.witness.read(self.id)?.is_some() {
             return Ok(false);
         }
-        let found = OfflineAccount::read(&self.fs, self.home(), &|id| self.storage_of_copy(id))?;
+        let found = OfflineAccount::read(&self.fs, self.home(), &|id| self.files().storage_of_copy(id))?;
         let Some(found) = found.filter(|found| found.snapshot.account == self.id) else { return Ok(false) };
 
         let views = found.snapshot.mailboxes.values().filter_map(|mailbox| mailbox.view.as_ref());

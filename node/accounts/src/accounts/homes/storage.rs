@@ -2,10 +2,8 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use account::Owner;
 use model::user_pattern::AccountNames;
 use nfs_compat::{Fs, Result};
 use store::format::maildir::NameEscape;
@@ -13,8 +11,7 @@ use store::paths::StorageOptions;
 use store::prepared::PreparedFile;
 use store::transform::Encoding;
 
-use crate::accounts::Account;
-use crate::accounts::homes::notes;
+use crate::accounts::homes::account_files::AccountFiles;
 
 pub struct SiteStorage {
     pub encoding: Encoding,
@@ -40,17 +37,17 @@ impl SiteStorage {
     }
 }
 
-impl Account {
+impl AccountFiles<'_> {
     /// Blocking.
     pub fn storage_options(&self) -> Result<StorageOptions> {
-        let shared = &self.shared;
+        let shared = self.shared;
         let storage = &self.shared.storage;
 
         // Users of different domains can have the same `/var/mail/%n`.
         let is_own = |path: &Path| -> Result<bool> {
             Ok(path.starts_with(&self.location.home) || self.claimant().claim(path)?)
         };
-        let mbox = match self.location.mbox(shared.location.as_ref(), &self.user) {
+        let mbox = match self.location.mbox(shared.location.as_ref(), self.user) {
             Some(mut store) if is_own(&store.root)? => {
                 if let Some(inbox) = &store.inbox
                     && !is_own(inbox)?
@@ -65,12 +62,12 @@ impl Account {
         Ok(StorageOptions {
             encoding: storage.encoding.clone(),
             bucket: self.own_bucket(),
-            generation: shared.directory.catalog.read().entry(&self.key).applied,
+            generation: shared.directory.catalog.read().entry(self.key).applied,
             prefers_objects: storage.prefers_objects,
             mbox,
             name_escape: storage.name_escape,
             prepared: Some(PreparedFile::new(Arc::clone(&shared.fs), shared.directory.root(), self.id)),
-            attributes: storage.attribute_file.as_ref().and_then(|path| path.expand(self.home(), &self.user)),
+            attributes: storage.attribute_file.as_ref().and_then(|path| path.expand(self.home(), self.user)),
         })
     }
 
@@ -89,46 +86,12 @@ impl Account {
     }
 
     pub fn retention(&self) -> Duration {
-        self.shared.storage.retention_of(&self.names())
+        let names = self.shared.directory.names_of(self.key, self.generation, self.user);
+        self.shared.storage.retention_of(&names)
     }
 
     /// The account's file in the list of holds.
     pub fn hold_file(&self) -> PathBuf {
         self.shared.storage.holds.join(self.id.to_string())
-    }
-
-    /// Whether the open account is under a legal hold.
-    pub async fn is_held(self: &Arc<Self>) -> std::result::Result<bool, account::Refused> {
-        // The owner replies after it has published its state.
-        self.replica().sync_status().await?;
-        Ok(self.is_held.load(Ordering::Acquire))
-    }
-
-    /// Updates the list if the hold has changed, here or at another site.
-    pub(in crate::accounts) fn list_hold(&self, owner: &Owner) {
-        let mut listed = self.listed_hold.lock();
-        let hold = owner.legal_hold();
-        self.is_held.store(hold.is_some(), Ordering::Release);
-
-        let fs = &*self.shared.fs;
-        if listed.as_deref() == hold || !owner.is_healthy() {
-            return;
-        }
-
-        let updated = match hold {
-            Some(hold) => notes::write_note(
-                fs,
-                &self.shared.storage.holds,
-                &self.id.to_string(),
-                &[&self.user, &String::from_utf8_lossy(hold)],
-            ),
-            None => fs.unlink(&self.hold_file()),
-        };
-        match updated {
-            Err(error) if !error.is_not_found() => {
-                tracing::warn!(user = self.user, %error, "cannot update the list of legal holds; will retry")
-            }
-            Ok(()) | Err(_) => *listed = hold.map(<[u8]>::to_vec),
-        }
     }
 }

@@ -34,6 +34,6 @@ impl Account {
 
     /// Whether a reader has recorded a read failure that the owner has not processed.
     pub(in crate::accounts) fn has_read_failures(&self) -> bool {
-        self.reader.lock().as_ref().is_some_and(Reader::has_read_failures)
+        self.opened.reader.lock().as_ref().is_some_and(Reader::has_read_failures)
     }
 }

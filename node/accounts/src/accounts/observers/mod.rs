@@ -4,6 +4,7 @@ pub(super) mod announce;
 pub(super) mod attachment_texts;
 pub(super) mod attention;
 mod heal_metrics;
+pub(super) mod listed_hold;
 pub mod pushes;
 pub mod removals;
 mod replication_events;

@@ -6,17 +6,26 @@
 //! - Until then, replication hears of the account only if it changes, so that peer sites do not open theirs.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use account::Request;
 use account::api::replication::SyncRequest;
+use parking_lot::Mutex;
 use replication::Lane;
 
 use crate::accounts::Account;
 
+/// What backups do with an account.
+#[derive(Default)]
+pub(in crate::accounts) struct Backups {
+    /// The number of backups that read it.
+    pub(super) running: AtomicU64,
+    only: Mutex<Option<BackupOnly>>,
+}
+
 /// The state of an account that only a backup has asked for.
 #[derive(Clone, Copy)]
-pub(in crate::accounts) enum BackupOnly {
+enum BackupOnly {
     Unreplicated,
     Replicated { lsn_before_opening: u64 },
 }
@@ -28,7 +37,7 @@ pub struct BackupUse {
 
 impl Drop for BackupUse {
     fn drop(&mut self) {
-        self.account.backups.fetch_sub(1, Ordering::AcqRel);
+        self.account.backups.running.fetch_sub(1, Ordering::AcqRel);
         if self.account.is_backup_only() {
             self.account.schedule(|queue| queue.tick = true);
         }
@@ -41,12 +50,12 @@ pub(in crate::accounts) fn is_capture(request: &Request) -> bool {
 
 impl Account {
     pub fn use_for_backup(self: &Arc<Self>) -> BackupUse {
-        self.backups.fetch_add(1, Ordering::AcqRel);
+        self.backups.running.fetch_add(1, Ordering::AcqRel);
         BackupUse { account: Arc::clone(self) }
     }
 
     pub(in crate::accounts) fn is_backup_only(&self) -> bool {
-        self.backup_only.lock().is_some()
+        self.backups.only.lock().is_some()
     }
 
     /// Call this before the account is opened. Blocking.
@@ -57,11 +66,11 @@ impl Account {
         } else {
             BackupOnly::Unreplicated
         };
-        *self.backup_only.lock() = Some(state);
+        *self.backups.only.lock() = Some(state);
     }
 
     pub(in crate::accounts) fn end_backup_only(&self) {
-        let was_backup_only = self.backup_only.lock().take().is_some();
+        let was_backup_only = self.backups.only.lock().take().is_some();
         if was_backup_only
             && self.snapshot().is_some()
             && let Some(this) = self.this.upgrade()
@@ -72,7 +81,7 @@ impl Account {
 
     /// Tells replication of a new snapshot, which ends at `lsn`.
     pub(in crate::accounts) fn offer_to_peers(self: &Arc<Self>, lsn: u64, lane: Lane) {
-        let state = *self.backup_only.lock();
+        let state = *self.backups.only.lock();
         match state {
             None => self.shared.replicator.notify_changed(&self.replica(), lane),
             Some(BackupOnly::Replicated { lsn_before_opening }) if lsn != lsn_before_opening => {

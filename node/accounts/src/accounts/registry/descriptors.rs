@@ -16,7 +16,7 @@ impl Account {
     /// Acquires a slot for the owner at the end of a batch, or closes its files.
     pub(in crate::accounts) fn within_budget(&self, mut owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         let is_surplus = self.is_surplus(time::unix_us());
-        let mut slot = self.slot.lock();
+        let mut slot = self.opened.slot.lock();
         let has_files = |owner: &Owner| !self.residence.is_resting() || owner.keeps_a_file_open();
         let wanted = owner.as_deref().is_some_and(has_files) && !is_surplus;
         if !wanted {
@@ -39,6 +39,6 @@ impl Account {
     }
 
     pub(in crate::accounts) fn wastes_slot(&self, now_us: u64) -> bool {
-        self.is_surplus(now_us) && self.slot.lock().is_some()
+        self.is_surplus(now_us) && self.opened.slot.lock().is_some()
     }
 }

@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
+use crate::accounts::queue::Phase;
 use crate::accounts::{Account, Registry};
 
 impl Account {
     /// The entry of an account that needs attention stays, as does one that still waits for a peer site.
     pub(in crate::accounts) fn is_dormant(&self) -> bool {
-        let is_closed = {
-            let queue = self.queue.lock();
-            queue.was_idle && !queue.held && !queue.closed
-        };
-        is_closed
+        let is_idle = self.queue.lock().phase() == Phase::Idle;
+        is_idle
             && self.snapshot.receiver_count() == 0
             && (!self.is_replicated() || self.has_heard_all_peers())
             && self.trouble().is_none()

@@ -12,8 +12,8 @@ pub mod usage;
 pub(super) mod watchlist;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use account::Limits;
@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 use super::error::AccountError;
 use super::homes::{AccountLocation, storage};
 use super::{Account, RegistryContext};
+use crate::accounts::queue::Phase;
 use crate::cluster::departures::any_account;
 use crate::pool::Pool;
 use crate::time;
@@ -43,14 +44,20 @@ const CLOSE_TIME_MAX: Duration = Duration::from_secs(45);
 pub struct Registry {
     pub(super) shared: Arc<RegistryContext>,
     pub(super) pool: Arc<Pool>,
-    pub(super) fenced: Arc<fenced::FencedOwners>,
-    pub(super) watchlist: Arc<watchlist::Watchlist>,
+    pub(super) scheduler: Arc<Scheduler>,
     open: Mutex<Accounts>,
     /// Held while an account is closed to be reopened under another name or home.
     renaming: tokio::sync::Mutex<()>,
     /// Held while an account is deleted or renamed.
     pub changing: tokio::sync::Mutex<()>,
     stopping: AtomicBool,
+}
+
+/// What the accounts need of their registry. They must not keep it alive, because it holds them.
+pub(super) struct Scheduler {
+    pub(super) pool: Weak<Pool>,
+    pub(super) fenced: fenced::FencedOwners,
+    pub(super) watchlist: watchlist::Watchlist,
 }
 
 #[derive(Default)]
@@ -65,12 +72,16 @@ struct Accounts {
 
 impl Registry {
     pub fn new(shared: RegistryContext, pool: Arc<Pool>) -> Arc<Self> {
+        let scheduler = Scheduler {
+            pool: Arc::downgrade(&pool),
+            fenced: Default::default(),
+            watchlist: Default::default(),
+        };
         let shared = Arc::new(shared);
         Arc::new(Self {
             shared,
             pool,
-            fenced: Arc::default(),
-            watchlist: Arc::default(),
+            scheduler: Arc::new(scheduler),
             open: Mutex::default(),
             renaming: tokio::sync::Mutex::default(),
             changing: tokio::sync::Mutex::default(),
@@ -126,7 +137,7 @@ impl Registry {
         }
         let entry = accounts.open.entry(id);
         let account = entry.or_insert_with(|| {
-            self.watchlist.add(id);
+            self.scheduler.watchlist.add(id);
             Account::closed(self, key, user, location)
         });
         account.end_quiet(&mut account.queue.lock());
@@ -169,7 +180,7 @@ impl Registry {
     /// The number of open accounts.
     pub fn open_count(&self) -> usize {
         let watched = self.watched().iter().filter(|account| account.snapshot.borrow().is_some()).count();
-        watched + self.watchlist.totals().resting
+        watched + self.scheduler.watchlist.totals().resting
     }
 
     /// Schedules the background work that is due, which includes resting and closing unused accounts. Must be called
@@ -181,7 +192,7 @@ impl Registry {
 
         let now_us = time::unix_us();
         self.watch_due(now_us);
-        let watchlist::QuietTotals { mut resting, mut memory_bytes } = self.watchlist.totals();
+        let watchlist::QuietTotals { mut resting, mut memory_bytes } = self.scheduler.watchlist.totals();
         for account in self.watched() {
             memory_bytes += account.residence.memory_bytes();
             resting += usize::from(account.residence.is_resting());
@@ -195,7 +206,7 @@ impl Registry {
         }
 
         self.watch_file_calls();
-        self.fenced.report(time::now());
+        self.scheduler.fenced.report(time::now());
         self.shared.metrics.accounts_resting.set(i64::try_from(resting).unwrap_or(i64::MAX));
         self.shared.metrics.accounts_memory_bytes.set(memory_bytes.cast_signed());
         if memory_bytes > self.shared.memory_bytes_max {
@@ -238,7 +249,7 @@ impl Account {
         let (sender, closed) = oneshot::channel();
         self.schedule(|queue| {
             queue.close = Some(sender);
-            queue.held = false;
+            queue.resume(Phase::Paused);
         });
 
         let is_closed = tokio::select! {

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::AccountLocation;
+use crate::accounts::queue::Phase;
 use crate::accounts::{Account, Registry};
 
 /// Time limit for an account to finish its work and write-back.
@@ -60,7 +61,7 @@ impl Registry {
         }
 
         // From now on a request is told to find the account again, and not that the node is stopping.
-        account.queue.lock().is_retiring = true;
+        account.queue.lock().advance(Phase::Retiring);
         let done = work.await;
 
         let mut accounts = self.open.lock();
@@ -144,7 +145,7 @@ impl Registry {
         for account in accounts {
             account.schedule(|queue| {
                 queue.hold = None;
-                queue.held = false;
+                queue.resume(Phase::Paused);
             });
         }
     }

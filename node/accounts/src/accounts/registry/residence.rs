@@ -13,6 +13,7 @@ use account::{Owner, Rest};
 use super::descriptors::UNUSED_US;
 use crate::accounts::homes::caches;
 use crate::accounts::homes::location::has_never_had_mail;
+use crate::accounts::queue::Phase;
 use crate::accounts::{Account, Registry, now};
 use crate::time;
 
@@ -63,7 +64,7 @@ impl Account {
     }
 
     pub(super) fn has_no_users(&self) -> bool {
-        self.activity.sessions() == 0 && self.backups.load(Ordering::Acquire) == 0
+        self.activity.sessions() == 0 && self.backups.running.load(Ordering::Acquire) == 0
     }
 
     /// Prepares the owner for a use. Blocking.
@@ -100,7 +101,7 @@ impl Account {
             return None;
         }
 
-        *self.reader.lock() = Some(owner.reader());
+        *self.opened.reader.lock() = Some(owner.reader());
         self.unload_indexes();
         self.finish_batch(&mut owner);
         self.note_last_version(&owner);
@@ -110,8 +111,10 @@ impl Account {
     /// Closes a resting account's queue for good, unless it has work. Its owner then needs no closing.
     pub(super) fn seal_if_resting(&self) -> bool {
         let mut queue = self.queue.lock();
-        let is_free = self.residence.is_resting() && !queue.scheduled && !queue.held;
-        queue.closed |= is_free;
+        let is_free = self.residence.is_resting() && !queue.scheduled && queue.may_start_batch();
+        if is_free {
+            queue.advance(Phase::Closed);
+        }
         is_free
     }
 }

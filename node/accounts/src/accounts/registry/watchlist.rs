@@ -57,7 +57,7 @@ impl Watchlist {
 impl Account {
     pub(in crate::accounts) fn end_quiet(&self, queue: &mut Queue) {
         let Some(Quiet { due_us, share }) = queue.quiet.take() else { return };
-        let mut lists = self.watchlist.0.lock();
+        let mut lists = self.scheduler.watchlist.0.lock();
         lists.watched.insert(self.id);
         lists.due.remove(&(due_us, self.id));
         lists.with_slot.remove(&self.id);
@@ -73,9 +73,12 @@ impl Account {
             return;
         }
 
-        let has_slot = self.slot.lock().is_some();
+        let has_slot = self.opened.slot.lock().is_some();
         let mut queue = self.queue.lock();
-        if queue.scheduled || queue.held || queue.quiet.is_some() || is_resting != self.residence.is_resting()
+        if queue.scheduled
+            || !queue.may_start_batch()
+            || queue.quiet.is_some()
+            || is_resting != self.residence.is_resting()
         {
             return;
         }
@@ -86,7 +89,7 @@ impl Account {
         let share = QuietTotals { resting: is_resting.into(), memory_bytes: self.residence.memory_bytes() };
         queue.quiet = Some(Quiet { due_us, share });
 
-        let mut lists = self.watchlist.0.lock();
+        let mut lists = self.scheduler.watchlist.0.lock();
         lists.watched.remove(&self.id);
         lists.due.insert((due_us, self.id));
         lists.with_slot.extend(has_slot.then_some(self.id));
@@ -100,7 +103,7 @@ impl Registry {
     pub fn watched(&self) -> Vec<Arc<Account>> {
         let accounts = self.open.lock();
         let mut found = Vec::new();
-        self.watchlist.0.lock().watched.retain(|id| {
+        self.scheduler.watchlist.0.lock().watched.retain(|id| {
             found.extend(accounts.open.get(id).cloned());
             accounts.open.contains_key(id)
         });
@@ -109,7 +112,7 @@ impl Registry {
 
     /// Watches the quiet accounts whose time has come, and those whose descriptors are needed.
     pub(super) fn watch_due(&self, now_us: u64) {
-        let lists = self.watchlist.0.lock();
+        let lists = self.scheduler.watchlist.0.lock();
         let due = lists.due.iter().take_while(|(due_us, _)| *due_us <= now_us).map(|(_, id)| id);
         let wasteful = self.shared.slots.are_short().then_some(&lists.with_slot).into_iter().flatten();
         let ids: Vec<AccountId> = due.chain(wasteful).copied().collect();

@@ -17,8 +17,8 @@ use store::dovecot::Guids;
 
 use super::aside::{Remains, RemainsKind};
 use super::moved_files::MovedFiles;
-use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::account_files::AccountFiles;
 use crate::accounts::homes::directory::AccountDirectory;
 
 const DESCRIPTION: &str = "account";
@@ -59,7 +59,7 @@ impl AccountDirectory {
     }
 }
 
-impl Account {
+impl AccountFiles<'_> {
     /// Returns `None` if the remains have no journal of this account.
     pub fn read_deleted(
         &self,

@@ -146,14 +146,15 @@ impl Account {
     /// Whether a legal hold or a retention period may apply, as far as that is known without opening the account.
     /// Blocking.
     fn may_be_protected(&self) -> nfs_compat::Result<bool> {
-        Ok(!self.retention().is_zero() || !read_note(&*self.shared.fs, &self.hold_file())?.is_empty())
+        Ok(!self.files().retention().is_zero()
+            || !read_note(&*self.shared.fs, &self.files().hold_file())?.is_empty())
     }
 
     /// Whether mail that is merged into that account is retained at least as long as it is here.
     pub fn is_retained_in(&self, into: &AccountRef) -> bool {
         let target = self.shared.directory.catalog.read().entry(&into.key);
         let names = self.shared.directory.names_of(&into.key, into.generation, target.user().as_str());
-        self.shared.storage.retention_of(&names) >= self.retention()
+        self.shared.storage.retention_of(&names) >= self.files().retention()
     }
 }
 
@@ -277,7 +278,7 @@ impl Removal<'_> {
                 let is_other_servers =
                     found == Found::Unopened && (self.is_hand_back() || self.entry.record.is_handed_back());
                 if found == Found::Journal && self.is_hand_back() {
-                    self.account.check_other_server(&self.account.home_for_removal()?)?;
+                    self.account.files().check_other_server(&self.account.home_for_removal()?)?;
                 }
                 if is_other_servers || (found != Found::Journal && self.leaves_home_alone()?) {
                     found = Found::Foreign;
@@ -454,7 +455,7 @@ impl Removal<'_> {
     fn finish(&self, mut plan: RemovalPlan) -> Result<RemovalOutcome, AccountError> {
         let account = self.account;
         if self.is_hand_back() {
-            account.spare_handover(&self.entry.record, &mut plan.paths)?;
+            account.files().spare_handover(&self.entry.record, &mut plan.paths)?;
             plan.prepare(&*account.fs)?;
             // The next adoption must keep the UIDVALIDITY that clients know.
             plan.uid_validity = 0;

@@ -103,7 +103,7 @@ impl Removal<'_> {
         let bin = format!("roost-removing-{}", self.label());
         paths.retain(|path| !path.ends_with(&bin));
 
-        let listed = account.own_bucket().map(|bucket| bucket.list()).transpose()?;
+        let listed = account.files().own_bucket().map(|bucket| bucket.list()).transpose()?;
         Ok(RemovalPlan {
             disposal: Disposal::Destroy,
             uid_validity: account.greatest_uid_validity()?,
@@ -126,7 +126,7 @@ impl Removal<'_> {
         publish(site_fs, &workspace, PLAN, &encoded)?;
 
         account.forget_witness(self.epoch)?;
-        unless_missing(site_fs.unlink(&account.hold_file()))?;
+        unless_missing(site_fs.unlink(&account.files().hold_file()))?;
         for path in &plan.paths {
             let name = path.file_name().unwrap_or_default();
             unless_missing(fs.rename(path, &path.with_file_name(&plan.bin).join(name)))?;
@@ -188,7 +188,7 @@ impl Removal<'_> {
                 &KeptAccount { home: account.home().to_owned(), objects: plan.objects.clone() },
             );
         }
-        if let Some(bucket) = account.own_bucket() {
+        if let Some(bucket) = account.files().own_bucket() {
             for name in &plan.objects {
                 let stored =
                     bucket.open(name, false).and_then(|file| Body::new(file, true).read_all(usize::MAX));

@@ -73,7 +73,7 @@ impl Removal<'_> {
             self.note_unproven(&mut files)?;
         }
 
-        for directory in account.claimed_alternatives()? {
+        for directory in account.files().claimed_alternatives()? {
             files.add_alternative(directory);
         }
         Ok(files)
@@ -84,7 +84,7 @@ impl Removal<'_> {
         let directory = &account.shared.directory;
         let fs = &*account.fs;
         // This claims the mbox files of the present name.
-        account.storage_options()?;
+        account.files().storage_options()?;
 
         let mut stores = Vec::new();
         let mut alternatives = Vec::new();

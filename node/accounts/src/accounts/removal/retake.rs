@@ -67,16 +67,16 @@ impl Account {
         self.revalidate_home()?;
 
         let home = Home::recognise(&*self.fs, self.home())?;
-        let DovecotsUse::TakenOver(why) = self.dovecots_use(&home)? else { return Ok(None) };
+        let DovecotsUse::TakenOver(why) = self.files().dovecots_use(&home)? else { return Ok(None) };
         self.check_home_unheld()?;
-        let store = self.dovecot_store(&home)?.ok_or(AccountError::NotAdopted)?;
-        let theirs = self.read_as_dovecot(&store)?;
+        let store = self.files().dovecot_store(&home)?.ok_or(AccountError::NotAdopted)?;
+        let theirs = self.files().read_as_dovecot(&store)?;
         let theirs = theirs.ok_or_else(|| AccountError::StoreMissing { store: store.at.root.clone() })?;
-        let ours = self.read_journal()?.ok_or(AccountError::NotOpen)?;
+        let ours = self.files().read_journal()?.ok_or(AccountError::NotOpen)?;
         let comparison = Comparison::new(&ours, &theirs, &*self.fs, &home)?;
 
         // It would otherwise pass for the export of this hand-back.
-        self.discard_handover()?;
+        self.files().discard_handover()?;
         let workspace = store::paths::removals(directory.root()).join(format!("{}-retaken", self.id));
         let transfer = Transfer::begin(&*self.shared.fs, &workspace, self.id)?;
         let own = comparison.own_messages();

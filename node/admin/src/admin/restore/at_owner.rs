@@ -126,7 +126,7 @@ impl RestoreAccount {
         }
 
         let busy = |_| AdminError::try_again("another restore or sync of this account is running");
-        let _exclusive = one.account.importing.try_lock().map_err(busy)?;
+        let _exclusive = one.account.locks.importing.try_lock().map_err(busy)?;
         let report = source.describe(one.name());
         let mut report =
             AccountRestore { context, options: &self.options, one: &one, source, report }.run().await?;

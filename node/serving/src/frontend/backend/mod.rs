@@ -225,7 +225,7 @@ impl Backend {
     /// Locks the maildrop for an authenticated session. Returns false if another session holds the lock or
     /// held it in the meantime.
     pub fn take_maildrop(&mut self, taker: MaildropClaimant) -> bool {
-        self.maildrop = self.joined.as_ref().and_then(|joined| joined.account.maildrop.try_lock(taker));
+        self.maildrop = self.joined.as_ref().and_then(|joined| joined.account.locks.maildrop.try_lock(taker));
         self.maildrop.is_some()
     }
 
@@ -532,7 +532,7 @@ impl Backend {
         if self.take_maildrop(MaildropClaimant::New) {
             return ready(ticket, BackendReply::Locked(Ok(())));
         }
-        let maildrop = self.joined.as_ref().map(|joined| Arc::clone(&joined.account.maildrop));
+        let maildrop = self.joined.as_ref().map(|joined| Arc::clone(&joined.account.locks.maildrop));
         Box::pin(async move {
             match maildrop {
                 Some(maildrop) if maildrop.released().await => (ticket, BackendStep::MaildropReleased),

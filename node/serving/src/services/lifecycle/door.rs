@@ -156,7 +156,7 @@ impl Lifecycle {
         }
 
         let account = self.registry.get(&user.account, name, location)?;
-        account.has_default_home.store(self.has_default_home(user, account.home()), Ordering::Relaxed);
+        account.home_facts.is_default.store(self.has_default_home(user, account.home()), Ordering::Relaxed);
         Ok(account)
     }
 

@@ -189,7 +189,11 @@ impl Lifecycle {
     /// Looks up the listed users who have no account of their own here. They may lead to another's.
     fn users_without_account(&self) -> BoxStream<'_, Result<UserRecord, auth::Unavailable>> {
         let look_up = move |listed: ListedUser| async move {
-            if self.has_own_account(&listed) { Ok(None) } else { self.auth.lookup(listed.user.as_str()).await }
+            if self.has_own_account(&listed) {
+                Ok(None)
+            } else {
+                self.auth.lookup(listed.user.as_str()).await
+            }
         };
         let listed = self.auth.users().map_ok(|users| stream::iter(users).map(Ok));
         listed.try_flatten_stream().try_filter_map(look_up).boxed()

@@ -33,8 +33,8 @@ impl Lifecycle {
     /// Opens an offline account if a peer can send all that it has lost. Returns whether it is open.
     pub async fn refill_older_home(&self, account: &Arc<Account>) -> bool {
         // A peer whose own copy is offline asks back, and must not be asked again.
-        let Ok(_refilling) = account.refilling.try_lock() else {
-            let _ = tokio::time::timeout(OTHER_CALLER_WAIT, account.refilling.lock()).await;
+        let Ok(_refilling) = account.locks.refilling.try_lock() else {
+            let _ = tokio::time::timeout(OTHER_CALLER_WAIT, account.locks.refilling.lock()).await;
             return account.snapshot().is_some();
         };
 

@@ -57,7 +57,7 @@ pub(super) async fn dovecots_use(
     let account = context.running.services.lifecycle.handle_of(record).map_err(failure)?;
     let look = |account: &Account| {
         let home = Home::recognise(&*account.fs, account.home())?;
-        home.has_journal(&*account.fs)?.then(|| account.dovecots_use(&home)).transpose()
+        home.has_journal(&*account.fs)?.then(|| account.files().dovecots_use(&home)).transpose()
     };
     on_files(context, &account, look).await
 }

@@ -231,8 +231,8 @@ async fn permit(context: &Context, record: &UserRecord) -> Result<Arc<Account>, 
     let account = context.running.services.open(record, Purpose::Unopened).await;
     let account = account.map_err(|why| AdminError::try_again(why).for_user(record.user.as_str()))?;
     // A hand-back may have been interrupted before its export was in place.
-    on_files(context, &account, |account| Ok(account.install_handover()?)).await?;
-    account.may_adopt.store(true, Ordering::Release);
+    on_files(context, &account, |account| Ok(account.files().install_handover()?)).await?;
+    account.home_facts.may_adopt.store(true, Ordering::Release);
     Ok(account)
 }
 

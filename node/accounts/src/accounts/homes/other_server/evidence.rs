@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-use account::Owner;
 use account::inspect::offline::OfflineAccount;
 use account::inspect::other_server::Comparison;
 use catalog::home_copy;
@@ -24,8 +23,8 @@ use store::format::maildir::ID_FILE;
 use store::paths::Home;
 
 use super::place::DovecotStore;
-use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::account_files::AccountFiles;
 use crate::accounts::homes::location::has_never_had_mail;
 use crate::accounts::homes::side_files::with_ending;
 
@@ -77,7 +76,7 @@ impl DovecotStore {
     }
 }
 
-impl Account {
+impl AccountFiles<'_> {
     /// Fails if the journal must not be used.
     pub(in crate::accounts) fn check_other_server(&self, home: &Home) -> Result<(), AccountError> {
         match self.dovecots_use(home)? {
@@ -85,37 +84,22 @@ impl Account {
             DovecotsUse::Harmless(until) => {
                 // Without the file, the next open compares again.
                 let note = home.roost_dir().join(COMPARED);
-                let _ =
-                    replace_unsynced(&*self.fs, &note, b"").and_then(|()| self.fs.set_modified(&note, until));
+                let _ = replace_unsynced(&**self.fs, &note, b"")
+                    .and_then(|()| self.fs.set_modified(&note, until));
             }
             DovecotsUse::TakenOver(why) => {
-                return Err(AccountError::OtherServer { user: self.user.clone(), why });
+                return Err(AccountError::OtherServer { user: self.user.to_owned(), why });
             }
         }
         Ok(())
     }
 
-    /// Drops an owner before it writes to a store that is not its own any more. The next open says why.
-    pub(in crate::accounts) fn drop_if_taken_over(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
-        let owner = owner?;
-        if self.residence.is_resting() && !self.has_dovecots_files.load(Ordering::Relaxed) {
-            return Some(owner);
-        }
-
-        let checked = Home::recognise(&*self.fs, self.home()).map(|home| self.check_other_server(&home));
-        if matches!(checked, Ok(Err(AccountError::OtherServer { .. }))) {
-            self.mark_closed();
-            return None;
-        }
-        Some(owner)
-    }
-
     /// For a home with a journal. It changes nothing.
     pub fn dovecots_use(&self, home: &Home) -> Result<DovecotsUse, AccountError> {
-        let entry = self.shared.directory.catalog.read().entry(&self.key);
+        let entry = self.shared.directory.catalog.read().entry(self.key);
         if entry.record.follows_hand_back()
-            && home_copy::read(&*self.fs, home.home())?
-                .is_some_and(|copy| copy.record.key == self.key && copy.applied < entry.applied)
+            && home_copy::read(&**self.fs, home.home())?
+                .is_some_and(|copy| copy.record.key == *self.key && copy.applied < entry.applied)
         {
             return Ok(DovecotsUse::TakenOver(Evidence::FormerJournal));
         }
@@ -123,7 +107,7 @@ impl Account {
         // An unusable location does not affect an account that has a store.
         let logs = self.likely_store(home).ok().flatten().map(|store| store.logs()).unwrap_or_default();
         let written = logs.iter().filter_map(|log| self.modified(log)).max();
-        self.has_dovecots_files.store(written.is_some(), Ordering::Relaxed);
+        self.facts.has_dovecots_files.store(written.is_some(), Ordering::Relaxed);
         let Some(written) = written else { return Ok(DovecotsUse::None) };
 
         // The adoption has written the copy of the catalog entry.
@@ -149,12 +133,12 @@ impl Account {
 
     /// The account as the journal in its home has it.
     pub(in crate::accounts) fn read_journal(&self) -> Result<Option<OfflineAccount>, AccountError> {
-        let read = OfflineAccount::read(&self.fs, self.home(), &|id| self.storage_of_copy(id))?;
+        let read = OfflineAccount::read(self.fs, self.home(), &|id| self.storage_of_copy(id))?;
         Ok(read.filter(|read| read.snapshot.account == self.id))
     }
 
     fn compare(&self, home: &Home, written: SystemTime) -> Result<Option<Evidence>, AccountError> {
-        let fs = &*self.fs;
+        let fs = &**self.fs;
         let (Some(store), Some(ours)) = (self.dovecot_store(home)?, self.read_journal()?) else {
             return Ok(None);
         };
@@ -216,8 +200,8 @@ impl Account {
         if !has_never_had_mail(&ours.snapshot) {
             return Ok(false);
         }
-        let named = self.location.configured_store(self.shared.location.as_ref(), &self.user)?;
-        let is_unused = named.map(|named| named.is_unused(&*self.fs, home, &self.claimant())).transpose()?;
+        let named = self.location.configured_store(self.shared.location.as_ref(), self.user)?;
+        let is_unused = named.map(|named| named.is_unused(&**self.fs, home, &self.claimant())).transpose()?;
         Ok(store.at.kind == StoreKind::Maildir || is_unused == Some(true))
     }
 
@@ -226,7 +210,7 @@ impl Account {
         ours: &OfflineAccount,
         is_later: &dyn Fn(&Path) -> bool,
     ) -> nfs_compat::Result<bool> {
-        for (_, file) in legacy_scripts(&*self.fs, self.script_paths())?.scripts {
+        for (_, file) in legacy_scripts(&**self.fs, self.script_paths())?.scripts {
             if is_later(&file) {
                 let text = self.fs.read(&file, SCRIPT_BYTES_MAX)?;
                 if !ours.snapshot.scripts.all.iter().any(|script| *script.text == *text) {

@@ -27,8 +27,8 @@ use store::paths::Home;
 
 use super::place::{DBOX_MAILS, DovecotStore, holds};
 use super::scripts::ExportedScripts;
-use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::account_files::AccountFiles;
 use crate::accounts::homes::files::{ROOST_DIRS, names};
 use crate::accounts::homes::side_files::{INDEX_ENDINGS, INDEXES, with_ending};
 use crate::time;
@@ -97,16 +97,16 @@ impl Staging {
     }
 }
 
-impl Account {
+impl AccountFiles<'_> {
     /// Begins a hand-back in place.
     pub fn stage(&self) -> std::result::Result<Staging, AccountError> {
         // Dovecot would look in the new name's home.
-        let entry = self.shared.directory.catalog.read().entry(&self.key);
+        let entry = self.shared.directory.catalog.read().entry(self.key);
         if entry.is_rename_pending() || self.shared.directory.due_home(&entry).is_some() {
             return Err(AccountError::AwaitsRelocation);
         }
 
-        let fs = &*self.fs;
+        let fs = &**self.fs;
         let home = Home::recognise(fs, self.home())?;
         let refuse = |why: &str| AccountError::NotInPlace(why.to_owned());
         let store = self.dovecot_store(&home)?.ok_or_else(|| refuse("its location names mbox files"))?;
@@ -146,7 +146,7 @@ impl Account {
 
     /// Arranges a finished export as Dovecot's configuration wants it, and fails if a part could not get to its place.
     pub fn plan_handover(&self, staging: &Staging, active_script: Option<&str>) -> Result<Handover> {
-        let fs = &*self.fs;
+        let fs = &**self.fs;
         let store = &staging.store;
         let export = staging.export();
         let exported_scripts = staging.directory.join(SCRIPTS);
@@ -158,7 +158,7 @@ impl Account {
         fs.sync_dir(&staging.directory)?;
 
         let mut handover = Handover {
-            of: self.generation(),
+            of: self.generation,
             root: store.at.root.clone(),
             staging: staging.directory.clone(),
             superseded: staging.superseded.clone(),
@@ -183,7 +183,7 @@ impl Account {
 
     pub fn save_handover(&self, handover: &Handover) -> Result<()> {
         let encoded = coding::encode(handover).map_err(|error| Error::new("write", self.home(), error))?;
-        publish(&*self.fs, self.home(), NOTE, &encoded)
+        publish(&**self.fs, self.home(), NOTE, &encoded)
     }
 
     fn saved_handover(&self) -> Result<Option<Handover>> {
@@ -212,7 +212,7 @@ impl Account {
     fn end_handover(&self, handover: &Handover) -> Result<()> {
         self.fs.unlink(&self.home().join(NOTE))?;
         self.fs.sync_dir(self.home())?;
-        remove_staging(&*self.fs, &handover.staging);
+        remove_staging(&**self.fs, &handover.staging);
         Ok(())
     }
 
@@ -228,14 +228,14 @@ impl Account {
         paths.retain(|path| {
             let is_roosts = ROOST_DIRS.iter().any(|name| self.home().join(name) == *path);
             (is_roosts || !path.starts_with(&handover.root))
-                && !places.iter().any(|place| holds(&*self.fs, path, place))
+                && !places.iter().any(|place| holds(&**self.fs, path, place))
         });
 
         // The owner may have written more when it closed.
         let mut replaced = BTreeSet::from_iter(handover.superseded);
-        let store = self.dovecot_store(&Home::recognise(&*self.fs, self.home())?)?;
+        let store = self.dovecot_store(&Home::recognise(&**self.fs, self.home())?)?;
         if let Some(store) = store.filter(|store| store.at.root == handover.root) {
-            replaced.extend(superseded(&*self.fs, &store, &BTreeSet::new())?);
+            replaced.extend(superseded(&**self.fs, &store, &BTreeSet::new())?);
         }
         paths.extend(replaced);
         Ok(())
@@ -243,13 +243,13 @@ impl Account {
 
     /// Moves the export of a user who was handed back into place. Returns false if none was waiting.
     pub fn install_handover(&self) -> Result<bool> {
-        let entry = self.shared.directory.catalog.read().entry(&self.key);
+        let entry = self.shared.directory.catalog.read().entry(self.key);
         if !entry.record.is_handed_back() || entry.is_deletion_pending() {
             return Ok(false);
         }
         let Some(handover) = self.recorded_handover(&entry.record)? else { return Ok(false) };
 
-        handover.install(&*self.fs)?;
+        handover.install(&**self.fs)?;
         self.end_handover(&handover)?;
         Ok(true)
     }

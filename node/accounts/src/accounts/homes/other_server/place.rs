@@ -7,8 +7,8 @@ use nfs_compat::{Fs, Result};
 use store::dovecot::{self, Layout, LegacyStore, Location, StoreKind, stores_in};
 use store::paths::Home;
 
-use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::account_files::AccountFiles;
 
 pub(super) const DBOX_MAILS: &str = "dbox-Mails";
 
@@ -71,17 +71,17 @@ fn usual(kind: StoreKind, root: PathBuf) -> Location {
     Location { kind, layout, root, alternative: None, attachments: None }
 }
 
-impl Account {
+impl AccountFiles<'_> {
     /// The store that the user's mail location names, or else the one in the home. `None` for mbox files.
     pub fn dovecot_store(&self, home: &Home) -> std::result::Result<Option<DovecotStore>, AccountError> {
         if let Some(named) = self.named_store(home)? {
             return Ok(Some(named));
         }
-        if self.location.mbox(self.shared.location.as_ref(), &self.user).is_some() {
+        if self.location.mbox(self.shared.location.as_ref(), self.user).is_some() {
             return Ok(None);
         }
 
-        if let Some(found) = stores_in(&*self.fs, home.home())?.into_iter().next() {
+        if let Some(found) = stores_in(&**self.fs, home.home())?.into_iter().next() {
             return Ok(Some(DovecotStore::plain(found)));
         }
         // Without indexes, an sdbox is not recognized.
@@ -119,8 +119,8 @@ impl Account {
     fn named_store(&self, home: &Home) -> std::result::Result<Option<DovecotStore>, AccountError> {
         let default = self.shared.location.as_ref();
         let (Some(named), Some(location)) = (
-            self.location.configured_store(default, &self.user)?,
-            self.location.effective(default, &self.user)?,
+            self.location.configured_store(default, self.user)?,
+            self.location.effective(default, self.user)?,
         ) else {
             return Ok(home.configured_store().cloned().map(DovecotStore::plain));
         };
@@ -131,7 +131,7 @@ impl Account {
         at.alternative = named.alternative;
 
         let side = |path: &Option<config::UserPath>| {
-            path.as_ref()?.expand(home.home(), &self.user).filter(|path| *path != at.root)
+            path.as_ref()?.expand(home.home(), self.user).filter(|path| *path != at.root)
         };
         let index = side(&location.index);
         let control = side(&location.control);
@@ -141,14 +141,14 @@ impl Account {
 
     /// Reads the store as Dovecot would, or returns `None` if there is none.
     pub(in crate::accounts) fn read_as_dovecot(&self, store: &DovecotStore) -> Result<Option<LegacyStore>> {
-        let fs = &*self.fs;
+        let fs = &**self.fs;
         let Some(found) = Location::recognise(fs, &store.at.root)? else { return Ok(None) };
         let layout = if found.kind == store.at.kind { store.at.layout } else { found.layout };
         let alternative = store.at.alternative.clone().or(found.alternative);
         let at = Location { layout, alternative, ..found };
 
         // If Dovecot has never used its other directories, the files beside the mail count.
-        let sides = self.location.side_files(fs, self.shared.location.as_ref(), &self.user, &at);
-        dovecot::read(&sides.unwrap_or_default().view(Arc::clone(&self.fs)), &at).map(Some)
+        let sides = self.location.side_files(fs, self.shared.location.as_ref(), self.user, &at);
+        dovecot::read(&sides.unwrap_or_default().view(Arc::clone(self.fs)), &at).map(Some)
     }
 }

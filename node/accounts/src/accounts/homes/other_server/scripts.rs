@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use store::dovecot::ScriptPaths;
 
 use super::handover::{if_present, replace};
-use crate::accounts::Account;
+use crate::accounts::homes::account_files::AccountFiles;
 use crate::accounts::homes::files::names;
 use crate::accounts::homes::side_files;
 
@@ -22,9 +22,9 @@ pub(super) struct ExportedScripts {
     active: Option<String>,
 }
 
-impl Account {
+impl AccountFiles<'_> {
     pub(super) fn script_paths(&self) -> ScriptPaths {
-        let configured = self.location.script_paths(self.shared.personal_scripts.as_ref(), &self.user);
+        let configured = self.location.script_paths(self.shared.personal_scripts.as_ref(), self.user);
         configured.unwrap_or_else(|| ScriptPaths::in_home(self.home()))
     }
 }

@@ -23,16 +23,17 @@ pub(super) fn open(
     fs: &Arc<dyn Fs>,
     keys: &Arc<KeyFiles>,
     directory: &Arc<AccountDirectory>,
+    jobs: &jobs::Runner,
 ) -> Result<(Arc<Authenticator>, Dicts, Option<Arc<Hooks>>)> {
     let start = |dict: &config::Dict| {
-        Ok((dict.name.clone(), QueuedDict::start(&dict.name, options::dict(dict, keys)?)))
+        Ok((dict.name.clone(), QueuedDict::start(&dict.name, options::dict(dict, keys)?, jobs)))
     };
     let dicts: Dicts = config.dict.iter().map(start).collect::<Result<_>>().map_err(Misconfigured::of)?;
 
     let scripts = script_options(config, keys, &dicts);
     let hooks = hook_script(config, &scripts)
         .map_err(Misconfigured::of)?
-        .map(|script| Hooks::start(script, config.lua.timeout))
+        .map(|script| Hooks::start(script, config.lua.timeout, jobs))
         .transpose()?;
 
     let secret = options::decoy_secret(&**fs, &config.node.state_dir)?;

@@ -194,14 +194,14 @@ impl Ownership {
         }
     }
 
-    fn owners(self, config: &Config, locking: &Locking) -> Arc<dyn OwnershipMap> {
+    fn owners(self, config: &Config, locking: &Locking, jobs: &jobs::Runner) -> Arc<dyn OwnershipMap> {
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded_bugs::has(crate::seeded_bugs::Bug::TrustOExcl) {
             return crate::seeded_bugs::claims::ClaimFileOwnership::new(config);
         }
         match self {
             Self::Supplied(owners) => owners,
-            Self::OfMembers if config.is_cluster() => BucketOwners::start(locking.clone()),
+            Self::OfMembers if config.is_cluster() => BucketOwners::start(locking.clone(), jobs),
             Self::OfMembers => Arc::new(SingleNodeOwnership::default()),
         }
     }
@@ -290,14 +290,15 @@ impl Node {
         marks.write();
         replicator.load_refill_state()?;
 
+        let jobs = jobs::Runner::new(ended);
         let balances = matches!(ownership, Ownership::OfMembers) && config.is_cluster();
-        let router = Router::new(ownership.owners(&config, &locking), Some(channels), Arc::clone(&metrics));
+        let router =
+            Router::new(ownership.owners(&config, &locking, &jobs), Some(channels), Arc::clone(&metrics));
         time::trusted::resume(&*fs, &config.node.state_dir);
         let pool = Arc::new(Pool::start("account", workers(&config))?);
         let configured = Configured { config, config_file, roster, settings, keys };
         let site = JoinedSite { locking, node_tls, replicator, router, balances };
         let monitoring = Monitoring::new(tokens, certificates);
-        let jobs = jobs::Runner::new(ended);
         let running = Arc::new(assemble(configured, site, metrics, fs, monitoring, jobs, &pool)?);
         crate::server::share_volume::prepare(&running).await?;
         let phases = ShutdownPhases { stopping, closing };
@@ -454,13 +455,13 @@ fn assemble(
 
     let watch = Arc::<VolumeMonitor>::default();
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
-    let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory)?;
+    let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory, &jobs)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let storage = options::storage::site_storage(&config, &keys)?;
     let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
     let threads = Arc::new(IoPool::start(Arc::clone(&watch), workers(&config))?);
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
-    let events = options::search::events(&config, &keys, &metrics, &storage, hooks.clone());
+    let events = options::search::events(&config, &keys, &metrics, &storage, hooks.clone(), &jobs);
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -477,7 +478,7 @@ fn assemble(
         location: config.mail.location.clone(),
         create_at_location: config.mail.create_at_location,
         personal_scripts: config.sieve.personal.clone(),
-        usage_reports: UsageReports::new(&config.quota, &mut dicts, &fs, programs(WARNING_TIMEOUT)),
+        usage_reports: UsageReports::new(&config.quota, &mut dicts, &fs, programs(WARNING_TIMEOUT), &jobs),
         caches: caches::directory(&*fs, &config.node.state_dir)?,
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
         metrics: Arc::clone(&metrics),

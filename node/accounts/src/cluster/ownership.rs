@@ -8,9 +8,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use futures::future::BoxFuture;
+use jobs::{Job, Next, Runner, Trigger};
 use locking::{Bucket, GrantError, LeaseState, Locking, NodeId, Surplus};
 use model::AccountId;
 use model::ownership::OwnerNode;
@@ -37,13 +39,17 @@ pub struct BucketOwners {
 }
 
 impl BucketOwners {
-    pub fn start(locking: Locking) -> Arc<Self> {
+    pub fn start(locking: Locking, jobs: &Runner) -> Arc<Self> {
         let map = locking.map_changes();
         let version = watch::Sender::new(*map.borrow());
         let owners =
             Arc::new(Self { locking, runtime: Handle::current(), version, requested: Arc::default() });
-        tokio::spawn(watch_ownership(Arc::downgrade(&owners), map));
-        tokio::spawn(log_lease_changes(owners.locking.lease_state_changes()));
+        jobs.start(WatchOwnership { owners: Arc::clone(&owners), map, had_lease: true });
+        jobs.start(LogLease {
+            changes: owners.locking.lease_state_changes(),
+            before: LeaseState::Held,
+            since: time::now(),
+        });
         owners
     }
 
@@ -61,42 +67,64 @@ impl BucketOwners {
 }
 
 /// Notifies subscribers when the bucket map changes and when the lease is lost or regained.
-async fn watch_ownership(owners: std::sync::Weak<BucketOwners>, mut map: watch::Receiver<u64>) {
-    let mut held = true;
-    loop {
-        match tokio::time::timeout(LEASE_POLL_INTERVAL, map.changed()).await {
-            Ok(Err(_)) => return,
-            Ok(Ok(())) => {
-                let Some(owners) = owners.upgrade() else { return };
-                let index = *map.borrow_and_update();
-                owners.notify(index);
-            }
-            Err(_) => {
-                let Some(owners) = owners.upgrade() else { return };
-                let holds = owners.has_lease();
-                if holds != held {
-                    held = holds;
-                    owners.notify(0);
-                }
-            }
+struct WatchOwnership {
+    owners: Arc<BucketOwners>,
+    map: watch::Receiver<u64>,
+    had_lease: bool,
+}
+
+#[async_trait]
+impl Job for WatchOwnership {
+    fn name(&self) -> String {
+        "follow the ownership of accounts".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(LEASE_POLL_INTERVAL).or_on(self.map.clone())
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let has_new_map = self.map.has_changed().unwrap_or(false);
+        let index = *self.map.borrow_and_update();
+        let has_lease = self.owners.has_lease();
+        if has_new_map || has_lease != self.had_lease {
+            self.had_lease = has_lease;
+            self.owners.notify(index);
         }
+        Ok(Next::OnTrigger)
     }
 }
 
 /// Logs each change of the lease state and its effect on sessions.
-async fn log_lease_changes(mut standings: watch::Receiver<LeaseState>) {
-    let mut before = LeaseState::Held;
-    let mut since = time::now();
+struct LogLease {
+    changes: watch::Receiver<LeaseState>,
+    before: LeaseState,
+    since: Instant,
+}
 
-    while standings.changed().await.is_ok() {
-        let lease_state = *standings.borrow_and_update();
-        let seconds = since.elapsed().as_secs();
+#[async_trait]
+impl Job for LogLease {
+    fn name(&self) -> String {
+        "log the changes of the lease".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::always()
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        if self.changes.changed().await.is_err() {
+            return Ok(Next::Never);
+        }
+
+        let lease_state = *self.changes.borrow_and_update();
+        let seconds = self.since.elapsed().as_secs();
         match lease_state {
             LeaseState::Held => {
                 tracing::info!("this node has regained its lease after {seconds} s and is serving again");
             }
-            LeaseState::Probing if before == LeaseState::Held => {
-                since = time::now();
+            LeaseState::Probing if self.before == LeaseState::Held => {
+                self.since = time::now();
                 tracing::warn!(
                     "this node has lost touch with its site: service is paused until it knows \
                      whether the other nodes have a leader"
@@ -118,7 +146,7 @@ async fn log_lease_changes(mut standings: watch::Receiver<LeaseState>) {
                 "the site has a leader again after {seconds} s: sessions wait until this node has \
                  a new lease"
             ),
-            LeaseState::Over if before == LeaseState::Frozen => tracing::warn!(
+            LeaseState::Over if self.before == LeaseState::Frozen => tracing::warn!(
                 "read-only is over after {seconds} s: cluster.frozen_read_max has passed. \
                  Sessions are closed, and this node serves no clients until it has a new lease"
             ),
@@ -129,7 +157,8 @@ async fn log_lease_changes(mut standings: watch::Receiver<LeaseState>) {
             }
         }
 
-        before = lease_state;
+        self.before = lease_state;
+        Ok(Next::OnTrigger)
     }
 }
 

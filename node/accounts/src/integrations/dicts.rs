@@ -5,10 +5,12 @@
 //! - A failed write is retried for as long as the node runs, and does not hold up other keys.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use auth::Unavailable;
+use jobs::{Job, Next, Runner, Trigger};
 use parking_lot::Mutex;
 use userdb::dict::{Dict, DictUser};
 
@@ -27,9 +29,26 @@ pub struct QueuedDict {
     failed: Mutex<(Writes, WriteKey)>,
 }
 
+struct WriteDict(Arc<QueuedDict>);
+
+#[async_trait]
+impl Job for WriteDict {
+    fn name(&self) -> String {
+        format!("write to the dictionary {}", self.0.name)
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(WRITE_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        Arc::clone(&self.0).flush().await;
+        Ok(Next::OnTrigger)
+    }
+}
+
 impl QueuedDict {
-    /// Starts a task that writes the queue until the result is dropped.
-    pub fn start(name: &str, dict: Arc<dyn Dict>) -> Arc<Self> {
+    pub fn start(name: &str, dict: Arc<dyn Dict>, jobs: &Runner) -> Arc<Self> {
         let queue = Arc::new(Self {
             name: name.to_owned(),
             dict,
@@ -37,13 +56,7 @@ impl QueuedDict {
             failed: Mutex::default(),
         });
 
-        let weak: Weak<Self> = Arc::downgrade(&queue);
-        tokio::spawn(async move {
-            while let Some(queue) = weak.upgrade() {
-                queue.flush().await;
-                tokio::time::sleep(WRITE_INTERVAL).await;
-            }
-        });
+        jobs.start(WriteDict(Arc::clone(&queue)));
         queue
     }
 

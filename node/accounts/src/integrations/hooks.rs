@@ -28,7 +28,7 @@ pub struct Hooks {
 }
 
 impl Hooks {
-    pub fn start(script: Script, timeout: Duration) -> Result<Arc<Self>, ScriptError> {
+    pub fn start(script: Script, timeout: Duration, jobs: &jobs::Runner) -> Result<Arc<Self>, ScriptError> {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let wants_events = script.defines("on_event")?.into();
         let [logins, deliveries] = [LOGINS_MAX, DELIVERIES_MAX].map(|count| Arc::new(Semaphore::new(count)));
@@ -42,7 +42,7 @@ impl Hooks {
             is_dropping: false.into(),
         });
 
-        tokio::spawn(Arc::clone(&hooks).run_events(receiver));
+        jobs.keep("run the Lua hook for events".into(), Arc::clone(&hooks).run_events(receiver));
         Ok(hooks)
     }
 

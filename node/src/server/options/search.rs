@@ -114,14 +114,14 @@ pub(crate) fn events(
     metrics: &Arc<Metrics>,
     storage: &SiteStorage,
     script: Option<Arc<crate::integrations::hooks::Hooks>>,
+    jobs: &jobs::Runner,
 ) -> Result<Arc<EventQueue>> {
     let hooks = webhooks(config, keys)?
         .into_iter()
-        .map(|options| Webhook::start(options, Arc::clone(&storage.cache_fs), Arc::clone(metrics)));
-    Ok(EventQueue::start(Arc::new(crate::integrations::events::Receivers {
-        hooks: hooks.collect::<Result<_, _>>()?,
-        script,
-    })))
+        .map(|options| Webhook::start(options, Arc::clone(&storage.cache_fs), Arc::clone(metrics), jobs));
+    let receivers =
+        crate::integrations::events::Receivers { hooks: hooks.collect::<Result<_, _>>()?, script };
+    Ok(EventQueue::start(Arc::new(receivers), jobs))
 }
 
 pub(crate) fn virtual_mailboxes(config: &Config) -> Vec<Arc<VirtualDefinition>> {

@@ -32,11 +32,12 @@ impl UsageReports {
         dicts: &mut Dicts,
         fs: &Arc<dyn Fs>,
         programs: Programs,
+        jobs: &jobs::Runner,
     ) -> Option<Self> {
         let dict = config.report_to.as_ref().and_then(|name| dicts.get(name)).cloned();
         let maildirsize = config
             .maildirsize
-            .then(|| QueuedDict::start("maildirsize", Arc::new(MaildirFiles(Arc::clone(fs)))));
+            .then(|| QueuedDict::start("maildirsize", Arc::new(MaildirFiles(Arc::clone(fs))), jobs));
         dicts.extend(maildirsize.clone().map(|queue| ("quota.maildirsize".to_owned(), queue)));
         let is_needed = dict.is_some() || maildirsize.is_some() || !config.warning.is_empty();
         is_needed.then(|| Self {

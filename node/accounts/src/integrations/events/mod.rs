@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use account::snapshot::Changes;
 use account::{Fields, MailboxView, MessageView, Reader};
+use async_trait::async_trait;
 use chrono::{DateTime, SecondsFormat};
 use config::EventKind;
+use jobs::{Job, Next, Runner, Trigger};
 use model::MailboxName;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -91,28 +93,44 @@ impl EventOrigin {
     }
 }
 
-impl EventQueue {
-    pub fn start(receivers: Arc<Receivers>) -> Arc<Self> {
-        let (sender, mut receiver) = mpsc::channel(CHANGES_MAX);
-        let queue = Arc::new(Self { receivers: Arc::clone(&receivers), sender });
+struct DispatchEvents {
+    changes: mpsc::Receiver<QueuedChange>,
+    receivers: Arc<Receivers>,
+}
 
-        tokio::spawn(async move {
-            while let Some(change) = receiver.recv().await {
-                match change {
-                    QueuedChange::Event(origin, kind, event) => origin.send(&receivers, kind, event),
-                    QueuedChange::Messages(origin, messages) => {
-                        let receivers = Arc::clone(&receivers);
-                        if let Err(error) =
-                            tokio::task::spawn_blocking(move || messages.send(&origin, &receivers)).await
-                        {
-                            tracing::warn!(%error, "cannot prepare webhook events");
-                        }
-                    }
-                    QueuedChange::Flush(done) => drop(done),
+#[async_trait]
+impl Job for DispatchEvents {
+    fn name(&self) -> String {
+        "prepare events for their receivers".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::always()
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let Some(change) = self.changes.recv().await else { return Ok(Next::Never) };
+        match change {
+            QueuedChange::Event(origin, kind, event) => origin.send(&self.receivers, kind, event),
+            QueuedChange::Messages(origin, messages) => {
+                let receivers = Arc::clone(&self.receivers);
+                if let Err(error) =
+                    tokio::task::spawn_blocking(move || messages.send(&origin, &receivers)).await
+                {
+                    tracing::warn!(%error, "cannot prepare webhook events");
                 }
             }
-        });
-        queue
+            QueuedChange::Flush(done) => drop(done),
+        }
+        Ok(Next::OnTrigger)
+    }
+}
+
+impl EventQueue {
+    pub fn start(receivers: Arc<Receivers>, jobs: &Runner) -> Arc<Self> {
+        let (sender, changes) = mpsc::channel(CHANGES_MAX);
+        jobs.start(DispatchEvents { changes, receivers: Arc::clone(&receivers) });
+        Arc::new(Self { receivers, sender })
     }
 
     pub fn is_active(&self) -> bool {

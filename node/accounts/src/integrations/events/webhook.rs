@@ -1,4 +1,4 @@
-//! The queue of one webhook, and the tasks that post its events.
+//! The queue of one webhook, and the jobs that post its events.
 //!
 //! Invariants:
 //! - An event stays queued until the receiver accepts or rejects it, or the queue overflows.
@@ -11,9 +11,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use config::EventKind;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use http_client::{HttpEndpoint, HttpRequest};
+use jobs::{Job, Next, Runner, Trigger};
 use nfs_compat::Fs;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -57,11 +59,72 @@ struct PendingEvents {
     is_failing: bool,
 }
 
+/// One connection to the receiver. Its failures show in the metrics, and are no trouble of this node.
+struct PostEvents {
+    hook: Arc<Webhook>,
+    delay: Duration,
+}
+
+#[async_trait]
+impl Job for PostEvents {
+    fn name(&self) -> String {
+        format!("post events to {}", self.hook.options.endpoint.host)
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::always()
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let hook = &self.hook;
+        let Ok(turn) = hook.ready.acquire().await else { return Ok(Next::Never) };
+        turn.forget();
+        let Some(user) = hook.queue.lock().turns.pop_front() else { return Ok(Next::OnTrigger) };
+
+        let mut event = hook.queue.lock().by_user.get(&user).and_then(VecDeque::front).cloned();
+        if let Some(body) = event.clone() {
+            let hook = Arc::clone(hook);
+            if tokio::task::spawn_blocking(move || hook.post(&body)).await.unwrap_or(false) {
+                self.delay = RETRY_MIN;
+            } else {
+                // The user keeps the turn meanwhile, so that no other connection repeats the event.
+                tokio::time::sleep(self.delay).await;
+                event = None;
+                self.delay = RETRY_MAX.min(self.delay * 2);
+            }
+        }
+        hook.end_turn(user, event);
+        Ok(Next::OnTrigger)
+    }
+}
+
+struct SaveEvents(Arc<Webhook>);
+
+#[async_trait]
+impl Job for SaveEvents {
+    fn name(&self) -> String {
+        format!("save the events for {}", self.0.options.endpoint.host)
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(SAVE_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        if self.0.ready.is_closed() {
+            return Ok(Next::Never);
+        }
+        self.0.save().await;
+        Ok(Next::OnTrigger)
+    }
+}
+
 impl Webhook {
     pub fn start(
         options: WebhookOptions,
         fs: Arc<dyn Fs>,
         metrics: Arc<Metrics>,
+        jobs: &Runner,
     ) -> nfs_compat::Result<Arc<Self>> {
         fs.create_dir_all(&options.directory)?;
         let saved = match fs.read(&options.directory.join(&options.file), 1 << 32) {
@@ -88,15 +151,9 @@ impl Webhook {
         }
 
         for _ in 0..CONNECTIONS {
-            tokio::spawn(Arc::clone(&hook).post_all());
+            jobs.start(PostEvents { hook: Arc::clone(&hook), delay: RETRY_MIN });
         }
-        let saving = Arc::clone(&hook);
-        tokio::spawn(async move {
-            while !saving.ready.is_closed() {
-                saving.save().await;
-                tokio::time::sleep(SAVE_INTERVAL).await;
-            }
-        });
+        jobs.start(SaveEvents(Arc::clone(&hook)));
         Ok(hook)
     }
 
@@ -137,27 +194,6 @@ impl Webhook {
         });
         events.push_back(event);
         self.resize(queue, 1);
-    }
-
-    async fn post_all(self: Arc<Self>) {
-        let mut delay = RETRY_MIN;
-        while let Ok(turn) = self.ready.acquire().await {
-            turn.forget();
-            let Some(user) = self.queue.lock().turns.pop_front() else { continue };
-
-            let mut event = self.queue.lock().by_user.get(&user).and_then(VecDeque::front).cloned();
-            if let Some(body) = event.clone() {
-                let this = Arc::clone(&self);
-                if tokio::task::spawn_blocking(move || this.post(&body)).await.unwrap_or(false) {
-                    delay = RETRY_MIN;
-                } else {
-                    tokio::time::sleep(delay).await;
-                    event = None;
-                    delay = RETRY_MAX.min(delay * 2);
-                }
-            }
-            self.end_turn(user, event);
-        }
     }
 
     fn end_turn(&self, user: String, done: Option<Arc<str>>) {

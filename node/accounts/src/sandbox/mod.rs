@@ -16,6 +16,8 @@ use landlock::{
     path_beneath_rules,
 };
 
+pub use paths::AllowedPaths;
+
 static IN_FORCE: OnceLock<Confinement> = OnceLock::new();
 
 #[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]

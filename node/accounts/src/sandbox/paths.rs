@@ -12,9 +12,9 @@ const SYSTEM: [&str; 8] = ["/etc", "/usr", "/lib", "/lib64", "/proc", "/sys", "/
 const BACKUP_VOLUME_WAIT: Duration = Duration::from_secs(10);
 const SQLITE_MAGIC: &[u8; 15] = b"SQLite format 3";
 
-pub(super) struct AllowedPaths {
-    pub(super) readable: Vec<PathBuf>,
-    pub(super) writable: Vec<PathBuf>,
+pub struct AllowedPaths {
+    pub readable: Vec<PathBuf>,
+    pub writable: Vec<PathBuf>,
 }
 
 /// A rule names an inode, and editors and certbot replace files. So a file needs its directory, and that of its
@@ -27,7 +27,7 @@ fn around(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 impl AllowedPaths {
-    pub(super) fn of(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> String) -> Result<Self> {
+    pub fn of(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> String) -> Result<Self> {
         let tls = &config.tls;
         let peers = &config.cluster.tls;
         for path in &config.node.sandbox_paths {

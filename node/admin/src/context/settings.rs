@@ -19,7 +19,7 @@ pub type Digests = BTreeMap<String, String>;
 
 /// Covers every key that is not a node's own. Nodes may keep a file in different places, so [`super::contents`]
 /// compares what the files hold.
-pub(crate) fn for_nodes(config: &Config, config_file: &Path) -> Digests {
+pub fn for_nodes(config: &Config, config_file: &Path) -> Digests {
     static COMPARED: LazyLock<Vec<String>> = LazyLock::new(|| {
         let names = config::key_names().into_iter();
         names.filter(|key| must_agree(key) && key != "replication.site").collect()

@@ -3,6 +3,8 @@
 pub(crate) mod apply_settings;
 mod check_settings;
 pub(crate) mod follow_settings;
+#[cfg(test)]
+mod pinned;
 pub(crate) mod reload;
 mod reload_plan;
 pub(crate) mod reload_socket;

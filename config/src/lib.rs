@@ -1,4 +1,4 @@
-//! Typed configuration. Each key is declared once, with its type, default and documentation.
+//! Typed configuration. Each key is declared once, with its type, default, documentation and [`Properties`].
 //!
 //! Invariants:
 //! - A loaded [`Config`] has passed every check. An error gives the file, the line and advice on how to fix
@@ -13,6 +13,7 @@ mod check;
 mod day;
 mod duration;
 mod file;
+mod key;
 mod listener;
 mod location;
 mod manual;
@@ -31,13 +32,17 @@ pub use check::{is_host_and_port, is_label};
 pub use day::Day;
 pub use duration::MailPeriod;
 pub use file::{ConfigError, load, parse};
+pub use key::{Copied, Key, OnRole, Properties, Reload, Scope, key_names};
 pub use listener::Listener;
 pub use location::{MailLayout, MailLocation};
 pub use manual::manual_page;
-pub use named::{FileKind, NamedFile};
+pub use named::{
+    CaFile, FileKind, IdentityFile, LuaFile, NamedFile, ReadBy, RevocationFile, SecretFile, SieveDirectory,
+    UsersFile,
+};
 pub use options::OWN_UIDS_SETTING;
 pub use options::PAM_SERVICE;
-pub use reference::{key_names, show};
+pub use reference::show;
 pub use scripts::{PersonalScripts, ScriptSource};
 pub use section::Tables;
 pub use sections::{
@@ -49,9 +54,9 @@ pub use sections::{
 };
 pub use user_path::UserPath;
 pub use value::{
-    Adoption, ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability,
-    Endpoint, EventKind, FileOwner, ImapCause, ImapWorkaround, LogFormat, LogLevel, LoginService, MailFormat,
-    Mechanism, MissingHome, NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource, RelayTls,
-    ReplicationMode, ScoreType, SearchEngine, Senders, Separator, Service, ShownSecret, SiteRole, Size,
-    TlsVersion, VirtualPurpose,
+    AccessKeyId, Adoption, ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver,
+    Durability, Endpoint, EventKind, FileOwner, ImapCause, ImapWorkaround, LogFormat, LogLevel, LoginService,
+    MailFormat, Mechanism, MissingHome, NodeRole, Plaintext, Pop3Workaround, Purpose, QuotaResource,
+    RelayTls, ReplicationMode, ScoreType, SearchEngine, Senders, Separator, Service, ShownSecret, SiteRole,
+    Size, TlsVersion, ValueKind, VirtualPurpose,
 };

@@ -1,12 +1,19 @@
-//! The files and the secrets that a configuration names.
+//! The files and the secrets that a configuration names, and the types of the keys that name files.
+//!
+//! A key's type says what its file is. From that follow the sandbox's rule for it, whether root reads it for the node,
+//! and how nodes compare it. A key of type `PathBuf` gets none of these.
 
-use std::path::PathBuf;
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
 
 use auth::passdb::SecretText;
+use toml::de::DeValue;
 
+use crate::key::{Key, Reload};
 use crate::scripts::ScriptSource;
-use crate::sections::{Config, PassdbEntry};
-use crate::value::Driver;
+use crate::section::Item as _;
+use crate::sections::Config;
+use crate::value::{Driver, Value, ValueKind};
 
 /// A file or a directory without which a node cannot serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +22,7 @@ pub struct NamedFile<'a> {
     pub key: &'static str,
     pub path: &'a PathBuf,
     pub kind: FileKind,
+    pub read_by: ReadBy,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,112 +38,129 @@ pub enum FileKind {
     Identity,
 }
 
-impl Config {
-    fn databases(&self) -> impl Iterator<Item = (&'static str, &PassdbEntry)> {
-        let passdbs = self.auth.passdb.iter().map(|entry| ("auth.passdb", entry));
-        passdbs.chain(self.auth.userdb.iter().map(|entry| ("auth.userdb", entry)))
-    }
+/// Who must be able to read a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadBy {
+    /// The user in `node.run_as`.
+    Node,
+    /// That user, or root, who then gives the node a copy.
+    NodeOrRoot,
+}
 
+/// Something outside the configuration that a value refers to, or a secret in it.
+pub(crate) enum Reference<'a> {
+    File { path: &'a PathBuf, kind: FileKind, read_by: ReadBy },
+    Secret(&'a SecretText),
+    Sieve(&'a ScriptSource),
+}
+
+/// Each with its key, or its array of tables.
+pub(crate) type References<'a> = Vec<(&'static str, Reference<'a>)>;
+
+macro_rules! file_type {
+    ($(#[doc = $about:literal])+ $name:ident: $kind:expr, $read_by:expr, $value_kind:expr) => {
+        $(#[doc = $about])+
+        #[derive(Clone, Debug, Default, PartialEq, Eq)]
+        pub struct $name(PathBuf);
+
+        impl<P: Into<PathBuf>> From<P> for $name {
+            fn from(path: P) -> Self {
+                Self(path.into())
+            }
+        }
+
+        impl Deref for $name {
+            type Target = Path;
+
+            fn deref(&self) -> &Path {
+                &self.0
+            }
+        }
+
+        impl Value for $name {
+            const KIND: ValueKind = $value_kind;
+
+            fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
+                <PathBuf as Value>::read(value, base).map(Self)
+            }
+
+            fn toml(&self) -> Option<String> {
+                self.0.toml()
+            }
+
+            fn references(&self) -> Vec<Reference<'_>> {
+                vec![Reference::File { path: &self.0, kind: $kind, read_by: $read_by }]
+            }
+        }
+    };
+}
+
+file_type! {
+    /// The CA of another server.
+    CaFile: FileKind::Authority, ReadBy::Node, ValueKind::Plain
+}
+file_type! {
+    /// A certificate or a key with which nodes prove or check who they are.
+    IdentityFile: FileKind::Identity, ReadBy::NodeOrRoot, ValueKind::Plain
+}
+file_type! {
+    /// Revoked certificates. Root makes no copy, because an old one would admit a revoked node.
+    RevocationFile: FileKind::Identity, ReadBy::Node, ValueKind::Plain
+}
+file_type! {
+    /// Credentials, or a key that all nodes share.
+    SecretFile: FileKind::Secret, ReadBy::NodeOrRoot, ValueKind::Plain
+}
+file_type! {
+    /// A Lua script, which may hold credentials.
+    LuaFile: FileKind::Script, ReadBy::NodeOrRoot, ValueKind::Script
+}
+file_type! {
+    /// A directory of Sieve scripts.
+    SieveDirectory: FileKind::Script, ReadBy::Node, ValueKind::Script
+}
+file_type! {
+    /// A passwd-file. With the driver "lua", it counts as a [`LuaFile`].
+    UsersFile: FileKind::PasswdFile, ReadBy::Node, ValueKind::Script
+}
+
+impl Config {
     /// Each value that can be written as "file:PATH" or "env:NAME", with its key or its array of tables.
     pub fn secrets(&self) -> Vec<(&'static str, &SecretText)> {
         let mut all = Vec::new();
-        for (key, entry) in self.databases() {
-            let urls = entry.url.iter().flatten().map(|url| &url.0);
-            let password = entry.password.iter().map(|password| &password.0);
-            let values = entry.settings.values().chain(&entry.dnpass).chain(urls).chain(password);
-            all.extend(values.map(|value| (key, value)));
+        for (key, reference) in self.references_at(Key::root()) {
+            if let Reference::Secret(secret) = reference {
+                all.push((key, secret));
+            }
         }
-        for dict in self.dict.iter() {
-            all.extend(dict.url.iter().flatten().map(|url| ("dict", &url.0)));
-        }
-        for hook in self.events.webhook.iter() {
-            let values = hook.url.iter().map(|url| &url.0).chain(&hook.secret);
-            all.extend(values.map(|value| ("events.webhook", value)));
-        }
-        all.extend(
-            self.search.extract.iter().flat_map(|entry| &entry.url).map(|url| ("search.extract", &url.0)),
-        );
-        all.extend(self.api.tokens.iter().flat_map(|token| &token.token).map(|value| ("api.tokens", value)));
-
-        let single = [
-            ("relay.password", self.relay.password.as_ref()),
-            ("search.url", self.search.url.as_ref().map(|url| &url.0)),
-            ("metrics.token", self.metrics.token.as_ref().map(|token| &token.0)),
-            ("mail.objects.access_key", self.mail.objects.access_key.as_ref()),
-            ("mail.objects.secret_key", self.mail.objects.secret_key.as_ref()),
-            ("backup.access_key", self.backup.access_key.as_ref()),
-            ("backup.secret_key", self.backup.secret_key.as_ref()),
-        ];
-        all.extend(single.into_iter().filter_map(|(key, value)| Some((key, value?))));
         all
     }
 
     pub fn named_files(&self) -> Vec<NamedFile<'_>> {
         let mut all = Vec::new();
-        let mut add = |kind, key, path| all.extend(Option::map(path, |path| NamedFile { key, path, kind }));
-
-        for (key, source) in self.sieve.sources() {
-            if let ScriptSource::Required(path) = source {
-                add(FileKind::Script, key, Some(path));
-            }
-        }
-        add(FileKind::Script, "sieve.global", self.sieve.global.as_ref());
-        add(FileKind::Script, "lua.script", self.lua.script.as_ref());
-
-        for (key, entry) in self.databases() {
-            let kind = if entry.driver == Driver::Lua { FileKind::Script } else { FileKind::PasswdFile };
-            add(kind, key, entry.path.as_ref());
-            add(FileKind::Secret, key, entry.dovecot_file.as_ref());
-            add(FileKind::Authority, key, entry.tls_ca_cert_file.as_ref());
-        }
-        for dict in self.dict.iter() {
-            add(FileKind::Secret, "dict", dict.dovecot_file.as_ref());
-        }
-        for (key, secret) in self.secrets() {
-            if let SecretText::File(path) = secret {
-                add(FileKind::Secret, key, Some(path));
-            }
-        }
-        add(FileKind::Secret, "mail.encryption.public_key", self.mail.encryption.public_key.as_ref());
-        for path in &self.mail.encryption.private_keys {
-            add(FileKind::Secret, "mail.encryption.private_keys", Some(path));
-        }
-        add(FileKind::Secret, "jmap.push.key", self.jmap.push.key.as_ref());
-
-        add(FileKind::Identity, "auth.gssapi.keytab", self.auth.gssapi.keytab.as_ref());
-        add(FileKind::Authority, "relay.ca", self.relay.ca.as_ref());
-        add(FileKind::Authority, "jmap.push.ca", self.jmap.push.ca.as_ref());
-        add(FileKind::Authority, "search.ca", self.search.ca.as_ref());
-        add(FileKind::Authority, "mail.objects.ca", self.mail.objects.ca.as_ref());
-        add(FileKind::Authority, "backup.ca", self.backup.ca.as_ref());
-        for hook in self.events.webhook.iter() {
-            add(FileKind::Authority, "events.webhook", hook.ca.as_ref());
-        }
-        for site in self.replication.site.iter() {
-            add(FileKind::Identity, "replication.site", site.ca.as_ref());
-        }
-
-        let sni = self.tls.sni.iter().flat_map(|sni| [&sni.certificate, &sni.key]);
-        for path in self.tls.certificate.iter().chain(&self.tls.key).chain(sni) {
-            add(FileKind::Identity, "tls", Some(path));
-        }
-        let tls = &self.cluster.tls;
-        for path in [&tls.ca, &tls.ca_key, &tls.certificate, &tls.key, &tls.revoked] {
-            add(FileKind::Identity, "cluster.tls", path.as_ref());
+        for (key, reference) in self.references_at(Key::root()) {
+            let (path, kind, read_by) = match reference {
+                Reference::File { path, kind: FileKind::PasswdFile, .. } if self.is_lua_database(path) => {
+                    (path, FileKind::Script, ReadBy::NodeOrRoot)
+                }
+                Reference::File { path, kind, read_by } => (path, kind, read_by),
+                Reference::Secret(SecretText::File(path)) => (path, FileKind::Secret, ReadBy::NodeOrRoot),
+                Reference::Sieve(ScriptSource::Required(path)) => (path, FileKind::Script, ReadBy::Node),
+                Reference::Secret(_) | Reference::Sieve(_) => continue,
+            };
+            all.push(NamedFile { key, path, kind, read_by });
         }
         all
     }
 
-    /// The files with credentials, which may be readable only by root.
-    pub fn secret_files(&self) -> impl Iterator<Item = &PathBuf> {
-        let is_lua = |file: &NamedFile<'_>| file.kind == FileKind::Script && !file.key.starts_with("sieve.");
-        let files = self.named_files().into_iter();
-        files.filter(move |file| file.kind == FileKind::Secret || is_lua(file)).map(|file| file.path)
+    fn is_lua_database(&self, path: &Path) -> bool {
+        let mut databases = self.auth.passdb.iter().chain(self.auth.userdb.iter());
+        databases.any(|entry| entry.driver == Driver::Lua && entry.path.as_deref() == Some(path))
     }
 
-    /// Those of [`Self::secret_files`] that a node reads only when it starts.
+    /// The files with credentials that a node reads only when it starts.
     pub fn secret_files_read_once(&self) -> impl Iterator<Item = &PathBuf> {
-        let files = self.named_files().into_iter();
-        files.filter(|file| file.kind == FileKind::Secret && file.key != "api.tokens").map(|file| file.path)
+        let secrets = self.named_files().into_iter().filter(|file| file.kind == FileKind::Secret);
+        secrets.filter(|file| Key::named(file.key).properties.reload == Reload::Restart).map(|file| file.path)
     }
 }

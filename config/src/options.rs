@@ -131,7 +131,7 @@ fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<Pas
         Some(PassdbOptions::External(ExternalOptions {
             driver,
             purposes,
-            dovecot_file: entry.dovecot_file.clone(),
+            dovecot_file: entry.dovecot_file.as_deref().map(Into::into),
             settings: settings(entry),
         }))
     };
@@ -152,7 +152,7 @@ fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<Pas
             entry.passwd_files().map(PassdbOptions::PasswdFiles)
         }
         Driver::PasswdFile => Some(PassdbOptions::PasswdFile(PasswdFileOptions {
-            path: entry.path.clone()?,
+            path: entry.path.as_deref()?.to_owned(),
             default_scheme: entry.scheme(),
         })),
         Driver::Static => Some(PassdbOptions::Static(StaticPassdbOptions {

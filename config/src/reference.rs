@@ -2,7 +2,7 @@
 //!
 //! Invariant: the output is valid TOML and loads back as the same configuration, except for hidden secrets.
 
-use crate::section::{Field, Section as _, Shown};
+use crate::section::{Field, Section as _, Shown, dotted};
 use crate::sections::Config;
 
 /// Formats `config` as TOML. With `defaults`, formats the documented default of every key instead.
@@ -14,23 +14,6 @@ pub fn show(config: &Config, defaults: bool) -> String {
         table(&mut out, &config.fields(), "", Style { sentences: false, comment: "" });
     }
     out
-}
-
-/// The dotted name of every key. An array of tables counts as one key.
-pub fn key_names() -> Vec<String> {
-    fn collect(fields: &[Field], prefix: &str, names: &mut Vec<String>) {
-        for field in fields {
-            let name = format!("{prefix}{}", field.name);
-            match &field.shown {
-                Shown::Table(inner) => collect(inner, &format!("{name}."), names),
-                Shown::Value(_) | Shown::Tables { .. } => names.push(name),
-            }
-        }
-    }
-
-    let mut names = Vec::new();
-    collect(&Config::default().fields(), "", &mut names);
-    names
 }
 
 #[derive(Clone, Copy)]
@@ -56,7 +39,7 @@ fn table(out: &mut String, fields: &[Field], path: &str, style: Style) {
     }
 
     for field in fields {
-        let inner = if path.is_empty() { field.name.to_owned() } else { format!("{path}.{}", field.name) };
+        let inner = dotted(path, field.name);
         match &field.shown {
             Shown::Value(_) => {}
             Shown::Table(fields) => {

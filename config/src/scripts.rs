@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use toml::de::DeValue;
 
+use crate::named::Reference;
 use crate::user_path::{Scope, UserPath};
-use crate::value::{Value, quoted};
+use crate::value::{Value, ValueKind, quoted};
 
 /// Where one of the operator's scripts comes from. A path can name a file or a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub enum ScriptSource {
 }
 
 impl Value for ScriptSource {
+    const KIND: ValueKind = ValueKind::Script;
+
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
         let text = String::read(value, base)?;
         if let Some(rest) = text.strip_prefix("dict:") {
@@ -40,6 +43,10 @@ impl Value for ScriptSource {
             Self::Optional(path) => format!("optional:{}", path.text()).toml(),
             Self::Dict { dict, script } => format!("dict:{dict};name={script}").toml(),
         }
+    }
+
+    fn references(&self) -> Vec<Reference<'_>> {
+        vec![Reference::Sieve(self)]
     }
 }
 

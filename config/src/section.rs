@@ -1,10 +1,12 @@
 //! Macros and traits for declaring configuration sections. One declaration generates the struct, its
-//! defaults, its parser and its reference documentation.
+//! defaults, its parser, its reference documentation and the [properties](crate::key) of its keys.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::file::Reader;
+use crate::key::{Key, Properties, Reload, Shape};
+use crate::named::References;
 use crate::value::Value;
 
 /// A key as the reference prints it.
@@ -32,9 +34,14 @@ pub(crate) trait Item: Sized {
     /// Parses the item and reports errors to `reader`. `path` is the key's dotted name.
     fn read(value: &Spanned<DeValue<'_>>, path: &str, reader: &mut Reader<'_>) -> Option<Self>;
     fn shown(&self) -> Shown;
+    /// The key that holds this type. The calls below take it as `key`.
+    fn declare(name: String, properties: Properties) -> Key;
+    fn references_at(&self, key: &'static Key) -> References<'_>;
+    /// Takes the values of `new` for the keys that `is_applied` selects.
+    fn reload(&mut self, new: &Self, key: &Key, is_applied: &dyn Fn(Reload) -> bool);
 }
 
-impl<V: Value> Item for V {
+impl<V: Value + Clone> Item for V {
     fn read(value: &Spanned<DeValue<'_>>, path: &str, reader: &mut Reader<'_>) -> Option<Self> {
         match V::read(value.get_ref(), reader.base()) {
             Ok(read) => Some(read),
@@ -54,10 +61,24 @@ impl<V: Value> Item for V {
     fn shown(&self) -> Shown {
         Shown::Value(self.toml())
     }
+
+    fn declare(name: String, properties: Properties) -> Key {
+        Key { name, properties, shape: Shape::Value(V::KIND) }
+    }
+
+    fn references_at(&self, key: &'static Key) -> References<'_> {
+        self.references().into_iter().map(|reference| (key.name.as_str(), reference)).collect()
+    }
+
+    fn reload(&mut self, new: &Self, key: &Key, is_applied: &dyn Fn(Reload) -> bool) {
+        if is_applied(key.properties.reload) {
+            self.clone_from(new);
+        }
+    }
 }
 
 /// A table with known keys.
-pub(crate) trait Section: Default {
+pub(crate) trait Section: Item + Clone + Default {
     const KEYS: &'static [&'static str];
     /// Keys that must be present.
     const REQUIRED: &'static [&'static str];
@@ -65,6 +86,8 @@ pub(crate) trait Section: Default {
     /// Reads one of `KEYS`.
     fn read_key(&mut self, key: &str, value: &Spanned<DeValue<'_>>, path: &str, reader: &mut Reader<'_>);
     fn fields(&self) -> Vec<Field>;
+    /// Whether two entries of an array agree in the first of `REQUIRED`, such as their name.
+    fn is_same_entry(&self, other: &Self) -> bool;
 }
 
 pub(crate) fn read_section<S: Section>(
@@ -91,7 +114,7 @@ pub(crate) fn read_table<S: Section>(
     let mut section = S::default();
     for (key, value) in table {
         let name: &str = key.get_ref();
-        let inner = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
+        let inner = dotted(path, name);
         if S::KEYS.contains(&name) {
             reader.record_span(&inner, key.span());
             section.read_key(name, value, &inner, reader);
@@ -152,14 +175,47 @@ impl<S: Section> Item for Tables<S> {
             template: S::default().fields(),
         }
     }
+
+    fn declare(name: String, properties: Properties) -> Key {
+        let mut key = S::declare(name, properties);
+        if let Shape::Table(inner) = key.shape {
+            key.shape = Shape::Tables(inner);
+        }
+        key
+    }
+
+    fn references_at(&self, key: &'static Key) -> References<'_> {
+        let of_entries = self.iter().flat_map(|entry| entry.references_at(key));
+        of_entries.map(|(_, reference)| (key.name.as_str(), reference)).collect()
+    }
+
+    /// Entries are added and removed only if the array as a whole is selected.
+    fn reload(&mut self, new: &Self, key: &Key, is_applied: &dyn Fn(Reload) -> bool) {
+        if is_applied(key.properties.reload) {
+            return self.clone_from(new);
+        }
+
+        for entry in &mut self.0 {
+            if let Some(changed) = new.iter().find(|other| entry.is_same_entry(other)) {
+                entry.reload(changed, key, is_applied);
+            }
+        }
+    }
 }
 
 /// Declares a section and generates its struct, defaults, parser and reference documentation.
+///
+/// `#[key(..)]` sets fields of [`Properties`]. Before the section's name, it does so for all of its keys.
 macro_rules! section {
     (
         $(#[doc = $about:literal])+
+        $(#[key($($common_property:ident = $common_value:expr),+)])?
         $name:ident requires [$($required:literal),*] {
-            $($(#[doc = $doc:literal])+ $key:ident: $kind:ty = $default:expr),* $(,)?
+            $(
+                $(#[doc = $doc:literal])+
+                $(#[key($($property:ident = $value:expr),+)])?
+                $key:ident: $kind:ty = $default:expr
+            ),* $(,)?
         }
     ) => {
         $(#[doc = $about])+
@@ -198,6 +254,11 @@ macro_rules! section {
                     shown: $crate::section::Item::shown(&self.$key),
                 }),*]
             }
+
+            fn is_same_entry(&self, other: &Self) -> bool {
+                let first = Self::REQUIRED.first().copied();
+                $((first == Some($crate::section::key_name(stringify!($key))) && self.$key == other.$key))||*
+            }
         }
 
         impl $crate::section::Item for $name {
@@ -212,10 +273,41 @@ macro_rules! section {
             fn shown(&self) -> $crate::section::Shown {
                 $crate::section::Shown::Table($crate::section::Section::fields(self))
             }
+
+            fn declare(name: String, outer: $crate::key::Properties) -> $crate::key::Key {
+                let properties = $crate::key::Properties { $($($common_property: $common_value,)+)? ..outer };
+                let inner = vec![$(<$kind as $crate::section::Item>::declare(
+                    $crate::section::dotted(&name, $crate::section::key_name(stringify!($key))),
+                    $crate::key::Properties { $($($property: $value,)+)? ..properties },
+                )),*];
+                $crate::key::Key { name, properties, shape: $crate::key::Shape::Table(inner) }
+            }
+
+            fn references_at(&self, key: &'static $crate::key::Key) -> $crate::named::References<'_> {
+                let [$($key),*] = key.inner() else { unreachable!("{} has another type", key.name) };
+                let mut all = Vec::new();
+                $(all.extend($crate::section::Item::references_at(&self.$key, $key));)*
+                all
+            }
+
+            fn reload(
+                &mut self,
+                new: &Self,
+                key: &$crate::key::Key,
+                is_applied: &dyn Fn($crate::key::Reload) -> bool,
+            ) {
+                let [$($key),*] = key.inner() else { unreachable!("{} has another type", key.name) };
+                $($crate::section::Item::reload(&mut self.$key, &new.$key, $key, is_applied);)*
+            }
         }
     };
 }
 pub(crate) use section;
+
+/// The full name of a key in the table at `path`.
+pub(crate) fn dotted(path: &str, name: &str) -> String {
+    if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
+}
 
 /// Removes the `r#` of a key that is a Rust keyword.
 pub(crate) const fn key_name(field: &'static str) -> &'static str {

@@ -8,14 +8,35 @@ use std::path::{Path, PathBuf};
 use auth::passdb::SecretText;
 use toml::de::DeValue;
 
+use crate::named::Reference;
 use crate::nearest::nearest;
 
 /// A type that a configuration key can hold.
 pub(crate) trait Value: Sized {
+    const KIND: ValueKind = ValueKind::Plain;
+
     /// Parses the value, resolving relative paths against `base`. The error describes the expected syntax.
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String>;
     /// Formats the value as TOML. Returns `None` if it is unset.
     fn toml(&self) -> Option<String>;
+
+    /// The files, scripts and secrets in the value.
+    fn references(&self) -> Vec<Reference<'_>> {
+        Vec::new()
+    }
+}
+
+/// What the text of a value is. A site's settings hold no secrets, and carry the scripts that they name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueKind {
+    Plain,
+    Secret,
+    /// A secret if it has credentials.
+    Url,
+    /// A table whose values are secrets if their names say so, or if they have credentials.
+    DriverSettings,
+    /// It can be the path of a script.
+    Script,
 }
 
 fn wrong_type<T>(what: &str, value: &DeValue<'_>) -> Result<T, String> {
@@ -92,6 +113,8 @@ impl Value for PathBuf {
 }
 
 impl<V: Value> Value for Option<V> {
+    const KIND: ValueKind = V::KIND;
+
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
         V::read(value, base).map(Some)
     }
@@ -99,10 +122,16 @@ impl<V: Value> Value for Option<V> {
     fn toml(&self) -> Option<String> {
         self.as_ref()?.toml()
     }
+
+    fn references(&self) -> Vec<Reference<'_>> {
+        self.iter().flat_map(V::references).collect()
+    }
 }
 
 /// A single value is accepted as a list of one.
 impl<V: Value> Value for Vec<V> {
+    const KIND: ValueKind = V::KIND;
+
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
         match value.as_array() {
             Some(values) => values.iter().map(|value| V::read(value.get_ref(), base)).collect(),
@@ -113,9 +142,16 @@ impl<V: Value> Value for Vec<V> {
     fn toml(&self) -> Option<String> {
         Some(format!("[{}]", self.iter().filter_map(Value::toml).collect::<Vec<_>>().join(", ")))
     }
+
+    fn references(&self) -> Vec<Reference<'_>> {
+        self.iter().flat_map(V::references).collect()
+    }
 }
 
 impl<V: Value> Value for BTreeMap<String, V> {
+    const KIND: ValueKind =
+        if matches!(V::KIND, ValueKind::Secret) { ValueKind::DriverSettings } else { V::KIND };
+
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
         let Some(table) = value.as_table() else {
             return wrong_type("a table such as { name = \"value\" }", value);
@@ -132,6 +168,10 @@ impl<V: Value> Value for BTreeMap<String, V> {
             .filter_map(|(key, value)| Some(format!("{} = {}", quoted(key), value.toml()?)))
             .collect();
         (!pairs.is_empty()).then(|| format!("{{ {} }}", pairs.join(", ")))
+    }
+
+    fn references(&self) -> Vec<Reference<'_>> {
+        self.values().flat_map(V::references).collect()
     }
 }
 
@@ -228,6 +268,8 @@ impl Value for Endpoint {
 }
 
 impl Value for SecretText {
+    const KIND: ValueKind = ValueKind::Secret;
+
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
         let text = String::read(value, base)?;
         Ok(match text.split_once(':') {
@@ -244,6 +286,10 @@ impl Value for SecretText {
             Self::Environment(name) => format!("env:{name}"),
         }))
     }
+
+    fn references(&self) -> Vec<Reference<'_>> {
+        vec![Reference::Secret(self)]
+    }
 }
 
 /// A secret that `roost config show` prints as it was written.
@@ -258,12 +304,36 @@ impl ShownSecret {
 }
 
 impl Value for ShownSecret {
+    const KIND: ValueKind = ValueKind::Secret;
+
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
         SecretText::read(value, base).map(Self)
     }
 
     fn toml(&self) -> Option<String> {
         self.inline().map(quoted).or_else(|| self.0.toml())
+    }
+
+    fn references(&self) -> Vec<Reference<'_>> {
+        self.0.references()
+    }
+}
+
+/// The id of an access key. It is read like a secret, but the site's settings may have it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccessKeyId(pub SecretText);
+
+impl Value for AccessKeyId {
+    fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
+        SecretText::read(value, base).map(Self)
+    }
+
+    fn toml(&self) -> Option<String> {
+        self.0.toml()
+    }
+
+    fn references(&self) -> Vec<Reference<'_>> {
+        self.0.references()
     }
 }
 
@@ -272,6 +342,8 @@ impl Value for ShownSecret {
 pub struct DatabaseUrl(pub SecretText);
 
 impl Value for DatabaseUrl {
+    const KIND: ValueKind = ValueKind::Url;
+
     fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
         match String::read(value, base)?.strip_prefix("sqlite:") {
             Some(path) => Ok(Self(SecretText::Inline(format!("sqlite:{}", base.join(path).display())))),
@@ -287,6 +359,10 @@ impl Value for DatabaseUrl {
             return url.toml();
         }
         self.0.toml()
+    }
+
+    fn references(&self) -> Vec<Reference<'_>> {
+        self.0.references()
     }
 }
 

@@ -7,6 +7,7 @@ use auth::passdb::{PassdbEntry, Secret};
 use model::rights::Rights;
 
 use crate::file::Reader;
+use crate::key::Scope;
 use crate::section::{Tables, section};
 use crate::{MailLocation, UserPath};
 
@@ -22,15 +23,18 @@ section! {
         allow_anyone: bool = true,
         /// Prefix of the shared namespace. With "shared", bob's mailboxes appear as
         /// shared/bob@example.org/NAME. Must be the same on all nodes and at all sites.
+        #[key(scope = Scope::AllSites)]
         prefix: String = "shared".to_owned(),
         /// With false, bob's INBOX appears as shared/bob@example.org, which is Dovecot's default. Must be the same
         /// on all nodes and at all sites.
+        #[key(scope = Scope::AllSites)]
         explicit_inbox: bool = true,
         /// Whether the adoption of a store subscribes the users in a mailbox's ACL to it, if its owner is subscribed.
         /// Dovecot keeps their subscriptions in the owner's list if its shared namespace has subscriptions = yes.
         adopt_owners_subscriptions: bool = false,
         /// Whether each user of a shared mailbox has a \Seen of their own. Must be the same on all nodes and at
         /// all sites.
+        #[key(scope = Scope::AllSites)]
         private_seen: bool = false,
         /// Dovecot's INDEXPVT, from which a user's own \Seen flags are adopted, such as "~/Maildir/shared/%%u".
         /// %%u, %%n and %%d stand for the sharing user.

@@ -2,6 +2,8 @@
 
 use auth::passdb::SecretText;
 
+use crate::key::OnRole::Used;
+use crate::key::{Copied, Reload, Scope};
 use crate::section::{Tables, section};
 use crate::value::ApiScope;
 
@@ -9,8 +11,10 @@ section! {
     /// `[api]`
     Api requires [] {
         /// Whether listen.admin_http uses TLS, with the certificates in `[tls]`.
+        #[key(scope = Scope::SiteOrNode, edge = Used, arbiter = Used)]
         tls: bool = false,
         /// A bearer token. Without any, the API refuses every request. A reload applies changes.
+        #[key(copied = Copied::WithinSite, reload = Reload::Live)]
         tokens: Tables<ApiToken> = Tables::default(),
     }
 }

@@ -10,13 +10,16 @@ use toml::de::DeValue;
 use super::{Config, Objects};
 use crate::check::{are_nested, is_url};
 use crate::file::Reader;
+use crate::key::Copied;
+use crate::named::CaFile;
 use crate::section::section;
-use crate::value::Value;
+use crate::value::{AccessKeyId, Value};
 
 const EVERY_MIN: Duration = Duration::from_secs(1);
 
 section! {
     /// `[backup]`
+    #[key(copied = Copied::WithinSite)]
     Backup requires [] {
         /// A directory that all nodes of the site share, or "s3://BUCKET/PREFIX". Each site needs its own.
         to: Option<BackupDestination> = None,
@@ -28,11 +31,11 @@ section! {
         /// The region that requests are signed for. The default is mail.objects.region.
         region: Option<String> = None,
         /// The id of the access key, or "file:PATH" or "env:NAME". The default is mail.objects.access_key.
-        access_key: Option<SecretText> = None,
+        access_key: Option<AccessKeyId> = None,
         /// The secret of the access key, or "file:PATH" or "env:NAME". The default is mail.objects.secret_key.
         secret_key: Option<SecretText> = None,
         /// A CA for the server's certificate, in addition to the system's. The default is mail.objects.ca.
-        ca: Option<PathBuf> = None,
+        ca: Option<CaFile> = None,
         /// Which backups a prune keeps, besides each account's newest and those under a legal hold.
         keep: BackupKeep = BackupKeep::default(),
     }

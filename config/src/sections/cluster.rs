@@ -1,12 +1,14 @@
 //! `[cluster]`: the site's members, their lease and their certificates.
 
 use std::collections::HashSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use super::Config;
 use crate::check::{check_duration, check_key_pair, is_host_and_port, is_label};
 use crate::file::Reader;
+use crate::key::OnRole::{Ignored, Used};
+use crate::key::{Copied, Reload, Scope};
+use crate::named::{IdentityFile, RevocationFile};
 use crate::section::{Tables, section};
 
 /// Upper limit of `cluster.groups`. More Raft groups do not improve throughput.
@@ -19,20 +21,26 @@ section! {
     /// `[cluster]`
     Cluster requires [] {
         /// Name of the site that this node belongs to.
+        #[key(scope = Scope::Node, edge = Used, arbiter = Used)]
         site: String = "a".to_owned(),
         /// Duration of a node's lease. Other nodes take over a dead node's accounts after it expires.
+        #[key(edge = Ignored, arbiter = Used)]
         lease: Duration = Duration::from_secs(5),
         /// How long sessions continue read-only after the lease expires because the site has no quorum.
         /// Clients are notified, and are disconnected after this time. "0s" disconnects them at once.
+        #[key(edge = Ignored, arbiter = Ignored)]
         frozen_read_max: Duration = Duration::from_mins(1),
         /// Number of Raft groups across which accounts are sharded. It is fixed when the site is created.
+        #[key(scope = Scope::Node, edge = Ignored, arbiter = Used)]
         groups: u16 = 1,
         /// The Raft voters of this site. With at most one entry, the node runs an embedded single-node Raft.
         /// A new site forms automatically once a majority of its members is up.
+        #[key(scope = Scope::Node, copied = Copied::Never, edge = Used, arbiter = Used)]
         member: Tables<Member> = Tables::default(),
         /// Set by `roost init` and `roost join`. A full node then takes its members and peer sites from the site's
         /// roster, and does not start without it. An edge or an arbiter asks the full nodes for the members and for
         /// new certificates, and keeps both in node.state_dir.
+        #[key(scope = Scope::Node, edge = Used, arbiter = Used)]
         joined: bool = false,
         /// Certificates for connections between nodes, required with more than one member. If they are unset,
         /// a single node generates its own once, under node.state_dir.
@@ -46,6 +54,7 @@ section! {
         /// The member's `node.id`.
         id: u8 = 0,
         /// The address at which this node reaches the member's `listen.peer`.
+        #[key(reload = Reload::Live)]
         peer: String = String::new(),
         /// Whether the member's `node.role` is "arbiter".
         arbiter: bool = false,
@@ -54,19 +63,24 @@ section! {
 
 section! {
     /// `[cluster.tls]`
+    #[key(scope = Scope::Node, copied = Copied::Never)]
     ClusterTls requires [] {
         /// The CA that signs node certificates.
-        ca: Option<PathBuf> = None,
+        #[key(edge = Used, arbiter = Used, reload = Reload::WithCertificates)]
+        ca: Option<IdentityFile> = None,
         /// The CA's private key, as `roost init` or `roost cluster pki init` makes it. A full node needs it for
         /// `roost invite`, and issues its own certificate with it if none is set.
-        ca_key: Option<PathBuf> = None,
+        ca_key: Option<IdentityFile> = None,
         /// This node's certificate.
-        certificate: Option<PathBuf> = None,
+        #[key(edge = Used, arbiter = Used, reload = Reload::WithCertificates)]
+        certificate: Option<IdentityFile> = None,
         /// This node's private key.
-        key: Option<PathBuf> = None,
+        #[key(edge = Used, arbiter = Used, reload = Reload::WithCertificates)]
+        key: Option<IdentityFile> = None,
         /// PEM file with revoked node certificates of any site. To lock out a node with a stolen key at once,
         /// run `cat a-2.pem >> revoked.pem` and send SIGHUP on every other node.
-        revoked: Option<PathBuf> = None,
+        #[key(copied = Copied::ToJoiningNode, edge = Used, arbiter = Used, reload = Reload::WithCertificates)]
+        revoked: Option<RevocationFile> = None,
     }
 }
 

@@ -1,10 +1,10 @@
 //! `[[dict]]`: key-value tables shared with other programs, and the references to them.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use super::Config;
 use crate::file::Reader;
+use crate::named::SecretFile;
 use crate::scripts::ScriptSource;
 use crate::section::{Section as _, Tables, section};
 use crate::user_path::UserPath;
@@ -20,7 +20,7 @@ section! {
         /// sql, redis: the servers, in order of preference.
         url: Option<Vec<DatabaseUrl>> = None,
         /// sql: a Dovecot 2.3 file with a connect line and map blocks.
-        dovecot_file: Option<PathBuf> = None,
+        dovecot_file: Option<SecretFile> = None,
         /// sql: "mysql", "pgsql" or "sqlite", for the connect line of dovecot_file.
         sql_driver: Option<String> = None,
         /// redis: text in front of every key.

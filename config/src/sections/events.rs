@@ -1,11 +1,10 @@
 //! `[events]`: webhooks.
 
-use std::path::PathBuf;
-
 use auth::passdb::SecretText;
 
 use crate::check::check_url;
 use crate::file::Reader;
+use crate::named::CaFile;
 use crate::section::{Tables, section};
 use crate::value::{DatabaseUrl, EventKind};
 
@@ -27,7 +26,7 @@ section! {
         /// The key for the HMAC in X-Roost-Signature, or "file:PATH" or "env:NAME".
         secret: Option<SecretText> = None,
         /// The CA of the receiver's certificate. Defaults to the system's CAs.
-        ca: Option<PathBuf> = None,
+        ca: Option<CaFile> = None,
         /// The most events that wait for this receiver. Beyond that, old ones are dropped.
         queue: u32 = 100_000,
     }

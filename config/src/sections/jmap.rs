@@ -1,12 +1,11 @@
 //! `[jmap]`: what JMAP clients are told, and where their mail is sent.
 
-use std::path::PathBuf;
-
 use auth::passdb::Network;
 
 use super::Config;
 use crate::check::is_host_and_port;
 use crate::file::Reader;
+use crate::named::{CaFile, SecretFile};
 use crate::section::section;
 use crate::value::Senders;
 
@@ -31,13 +30,13 @@ section! {
     /// `[jmap.push]`
     Push requires [] {
         /// A PEM file with the P-256 key that signs each push. All nodes and sites need the same one.
-        key: Option<PathBuf> = None,
+        key: Option<SecretFile> = None,
         /// A "mailto:" or "https:" address at which push services reach the operator.
         contact: Option<String> = None,
         /// The private networks that users' push URLs may lead to. Other addresses must be public.
         allow_networks: Vec<Network> = Vec::new(),
         /// A CA that is trusted for push services, beside the system's.
-        ca: Option<PathBuf> = None,
+        ca: Option<CaFile> = None,
     }
 }
 

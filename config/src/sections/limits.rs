@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use crate::check::{check_duration, check_memory};
 use crate::file::Reader;
+use crate::key::OnRole::{Ignored, Used};
+use crate::key::Scope;
 use crate::section::section;
 use crate::value::Size;
 
@@ -13,11 +15,14 @@ section! {
         /// Maximum message size for LMTP and APPEND.
         message_size: Size = Size::mebibytes(64),
         /// Maximum length of an IMAP command, excluding literals.
+        #[key(edge = Used)]
         imap_line: Size = Size(64 << 10),
         /// Maximum size of an IMAP literal, other than the message in APPEND.
+        #[key(edge = Used)]
         imap_literal: Size = Size(64 << 10),
         /// Maximum connections across all protocols. It is reduced if the open file limit is too low. LMTP
         /// may exceed it by a tenth.
+        #[key(scope = Scope::SiteOrNode, edge = Used)]
         connections: u32 = 10_000,
         /// Maximum sessions per user and protocol.
         connections_per_user: u32 = 50,
@@ -29,22 +34,29 @@ section! {
         /// means no limit.
         user_read_rate: Size = Size::mebibytes(64),
         /// The memory for open accounts. Above it, unused ones are closed, least recently used first.
+        #[key(scope = Scope::SiteOrNode)]
         account_memory: Size = Size::mebibytes(1024),
         /// Maximum threads that change accounts, and as many again that read mail. They start on demand, and mostly
         /// wait for the volume. It is reduced if the open file limit is too low.
+        #[key(scope = Scope::SiteOrNode, edge = Ignored)]
         account_threads: u32 = 256,
         /// Maximum unauthenticated connections per address.
+        #[key(edge = Used)]
         connections_unauthenticated: u32 = 100,
         /// Maximum mailboxes per account.
         mailboxes: u32 = 10_000,
         /// Percentage of the mail volume to keep free. With less free space, deliveries, APPEND and COPY are
         /// refused, but deletion still works.
+        #[key(edge = Ignored)]
         volume_reserve_percent: u32 = 2,
         /// Maximum recipients per LMTP transaction. The MTA is asked to send the rest in another transaction.
+        #[key(edge = Ignored)]
         recipients: u32 = 1000,
         /// How long a connection may stay open without logging in.
+        #[key(edge = Used)]
         login_timeout: Duration = Duration::from_mins(1),
         /// Failed logins after which a connection is closed.
+        #[key(edge = Used)]
         login_attempts: u32 = 5,
         /// Inactivity timeout for IMAP. RFC 9051 §5.4 asks for at least 30 minutes.
         imap_idle_timeout: Duration = Duration::from_mins(30),
@@ -53,10 +65,13 @@ section! {
         /// Inactivity timeout for ManageSieve. RFC 5804 §1.1 asks for at least 30 minutes.
         managesieve_idle_timeout: Duration = Duration::from_mins(30),
         /// Inactivity timeout for LMTP. RFC 5321 §4.5.3.2 asks for at least 5 minutes.
+        #[key(edge = Ignored)]
         lmtp_idle_timeout: Duration = Duration::from_mins(5),
         /// A client that reads none of its pending output for this long is disconnected.
+        #[key(edge = Used)]
         output_stall: Duration = Duration::from_mins(5),
         /// How long running commands may continue after SIGTERM.
+        #[key(edge = Used)]
         drain_timeout: Duration = Duration::from_secs(30),
     }
 }

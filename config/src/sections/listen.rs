@@ -4,32 +4,44 @@ use std::collections::HashMap;
 
 use super::Config;
 use crate::file::Reader;
+use crate::key::OnRole::Used;
+use crate::key::{Copied, Scope};
 use crate::listener::Listener;
 use crate::section::section;
 use crate::value::Endpoint;
 
 section! {
     /// `[listen]`
+    #[key(scope = Scope::Node)]
     Listen requires [] {
         /// IMAP, with STARTTLS.
+        #[key(edge = Used)]
         imap: Vec<Listener> = Vec::new(),
         /// IMAP with implicit TLS.
+        #[key(edge = Used)]
         imaps: Vec<Listener> = Vec::new(),
         /// POP3, with STLS.
+        #[key(edge = Used)]
         pop3: Vec<Listener> = Vec::new(),
         /// POP3 with implicit TLS.
+        #[key(edge = Used)]
         pop3s: Vec<Listener> = Vec::new(),
         /// LMTP, for incoming mail.
         lmtp: Vec<Listener> = Vec::new(),
         /// ManageSieve, with STARTTLS, for uploading Sieve scripts. Clients expect port 4190.
+        #[key(edge = Used)]
         managesieve: Vec<Listener> = Vec::new(),
         /// JMAP over plain HTTP, for a reverse proxy or this host.
+        #[key(edge = Used)]
         jmap: Vec<Listener> = Vec::new(),
         /// JMAP over HTTPS.
+        #[key(edge = Used)]
         jmaps: Vec<Listener> = Vec::new(),
         /// Mail submission, with STARTTLS, which passes each message to relay.to. Clients expect port 587.
+        #[key(edge = Used)]
         submission: Vec<Listener> = Vec::new(),
         /// Mail submission with implicit TLS. Clients expect port 465.
+        #[key(edge = Used)]
         submissions: Vec<Listener> = Vec::new(),
         /// Dovecot's auth-client protocol, which Postfix and Exim use to check passwords. An address other than
         /// loopback requires auth.sasl_networks.
@@ -38,8 +50,10 @@ section! {
         quota_policy: Vec<Listener> = Vec::new(),
         /// HTTP for /metrics, /healthz, /readyz, the API and the dashboard at /. A non-loopback address
         /// requires metrics.token or api.tokens.
+        #[key(copied = Copied::WithinSite, edge = Used, arbiter = Used)]
         admin_http: Vec<Endpoint> = Vec::new(),
         /// Connections from other nodes and sites, with mutual TLS.
+        #[key(copied = Copied::ToRestoredNode, arbiter = Used)]
         peer: Option<Endpoint> = None,
     }
 }

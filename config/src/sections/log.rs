@@ -2,17 +2,23 @@
 
 use std::path::PathBuf;
 
+use crate::key::OnRole::Used;
+use crate::key::{Reload, Scope};
 use crate::section::section;
 use crate::value::{LogFormat, LogLevel, Size};
 
 section! {
     /// `[log]`
+    #[key(scope = Scope::SiteOrNode)]
     Log requires [] {
         /// "error", "warn", "info", "debug" or "trace".
+        #[key(edge = Used, arbiter = Used, reload = Reload::Live)]
         level: LogLevel = LogLevel::Info,
         /// "text" or "json".
+        #[key(edge = Used, arbiter = Used)]
         format: LogFormat = LogFormat::Text,
         /// The audit log, as JSON lines. The default is audit.jsonl in node.state_dir.
+        #[key(scope = Scope::Node)]
         audit: Option<PathBuf> = None,
         /// Space in node.state_dir for the recent logins, deliveries, moves and expunges that `roost activity`
         /// shows. "0" records nothing.

@@ -1,6 +1,8 @@
 //! `[metrics]`: access to `/metrics` and the dashboard.
 
 use crate::file::Reader;
+use crate::key::Copied;
+use crate::key::OnRole::Used;
 use crate::section::section;
 use crate::value::ShownSecret;
 
@@ -10,6 +12,7 @@ section! {
         /// Token that clients of admin_http must send as `Authorization: Bearer ...`. Required unless
         /// admin_http listens only on loopback, or there are api.tokens. A browser asks for it as a password.
         /// "file:PATH" and "env:NAME" read it from there.
+        #[key(copied = Copied::WithinSite, edge = Used, arbiter = Used)]
         token: Option<ShownSecret> = None,
     }
 }

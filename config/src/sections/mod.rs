@@ -1,6 +1,7 @@
 //! One module for each TOML section, with its keys, their defaults and their checks.
 //!
 //! The doc comments on the keys are written for operators: `roost config show --defaults` and the manual print them.
+//! [`crate::key`] explains `#[key(..)]`, and [`crate::named`] has the types for keys that name files.
 
 mod acl;
 mod api;

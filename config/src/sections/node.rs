@@ -1,10 +1,12 @@
-//! `[node]`: a node's identity, role and confinement, and what an edge may configure.
+//! `[node]`: a node's identity, role and confinement, and what each role needs.
 
 use std::path::PathBuf;
 
 use super::Config;
 use crate::check::{are_nested, is_label};
 use crate::file::Reader;
+use crate::key::OnRole::{Ignored, Used};
+use crate::key::{Copied, Key, OnRole, Scope};
 use crate::section::section;
 use crate::value::NodeRole;
 
@@ -12,53 +14,50 @@ use crate::value::NodeRole;
 /// accounts.
 const WEIGHT_MAX: u16 = 1000;
 
-/// An edge would ignore these keys, and many of them restrict access.
-const NOT_ON_EDGES: &str = "mail dict replication quota lmtp sieve relay jmap search events retention acl lua api.tokens \
-    backup log.audit log.activity cluster.tls.ca_key listen.lmtp listen.sasl listen.quota_policy listen.peer auth.passdb auth.userdb auth.master_separator \
-    auth.gssapi auth.post_login auth.mta_decides_plaintext node.passwd_user node.deliver_socket \
-    auth.failure_delay auth.failure_delay_max auth.failure_forgive limits.connections_per_user limits.message_size \
-    limits.user_searches limits.user_memory limits.user_read_rate limits.mailboxes limits.imap_idle_timeout \
-    limits.account_memory limits.pop3_idle_timeout limits.managesieve_idle_timeout quirks.pop3_uidl_format \
-    quirks.imap_separator quirks.imap_below_inbox quirks.pop3_lock quirks.imap_workarounds quirks.pop3_workarounds";
-
-/// An arbiter serves no mail and no users.
-const NOT_ON_ARBITERS: &str = "mail auth dict quota lmtp sieve relay jmap search events retention acl lua api.tokens backup limits \
-    quirks log.audit log.activity cluster.tls.ca_key replication.site replication.accounts replication.standby \
-    listen.imap listen.imaps listen.pop3 listen.pop3s listen.lmtp listen.managesieve listen.jmap listen.jmaps \
-    listen.submission listen.submissions listen.sasl listen.quota_policy";
-
 section! {
     /// `[node]`
+    #[key(scope = Scope::Node)]
     Node requires [] {
         /// ID of this node, 1 to 255, unique within the site.
+        #[key(copied = Copied::Never, edge = Used, arbiter = Used)]
         id: u8 = 1,
         /// "full"; "edge" for a node that only terminates TLS, runs logins and proxies sessions to the nodes in
         /// cluster.member; or "arbiter" for a node that only votes.
+        #[key(edge = Used, arbiter = Used)]
         role: NodeRole = NodeRole::Full,
         /// Name shown in logs and to other nodes. Defaults to the site name followed by the node ID.
+        #[key(copied = Copied::Never, edge = Used, arbiter = Used)]
         name: Option<String> = None,
         /// This node's relative share of the site's accounts, 1 to 1000. A node with weight 200 owns twice as
         /// many as a node with weight 100.
+        #[key(copied = Copied::Never, edge = Ignored, arbiter = Ignored)]
         weight: u16 = 100,
         /// LOCAL disk directory for the Raft log, Raft state and caches. Never put it on the shared
         /// filesystem.
+        #[key(edge = Used, arbiter = Used)]
         state_dir: PathBuf = "/var/lib/roost".into(),
         /// UNIX socket on which this node accepts `roost` commands.
+        #[key(edge = Ignored, arbiter = Ignored)]
         admin_socket: PathBuf = "/run/roost/admin.sock".into(),
         /// With mail.owner = "userdb": a socket on which every local user can run `roost deliver` for their own account,
         /// as under Postfix's mailbox_command. Its directory must be its own, such as "/run/roost.deliver/socket".
+        #[key(arbiter = Ignored)]
         deliver_socket: Option<PathBuf> = None,
         /// The "user" or "user:group" to switch to after binding the listeners, by name or number. Required
         /// when started as root.
+        #[key(edge = Used, arbiter = Used)]
         run_as: Option<String> = None,
         /// The "user" or "user:group" as whom a helper reads the passwd-files that run_as may not read, such as
         /// "dovecot". It needs a start as root.
+        #[key(arbiter = Ignored)]
         passwd_user: Option<String> = None,
         /// With `true`, the node can use only the paths in this file and the system's files. If unset, a full
         /// node may use any path. In both cases it cannot gain privileges or execute files. `false` turns
         /// the sandbox off.
+        #[key(edge = Used, arbiter = Used)]
         sandbox: Option<bool> = None,
         /// Further directories that a sandboxed node may read and write, such as homes outside mail.root.
+        #[key(edge = Used, arbiter = Used)]
         sandbox_paths: Vec<PathBuf> = Vec::new(),
     }
 }
@@ -105,6 +104,13 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         reader.complain_at("node.deliver_socket", "this key needs mail.owner = \"userdb\"");
     }
 
+    for key in Key::outermost(|key| key.on_role(node.role) == OnRole::Refused) {
+        if reader.has(key) {
+            let role = node.role.name();
+            reader.complain_at(key, format!("an {role} does not use {key}; set it on the full nodes"));
+        }
+    }
+
     match node.role {
         NodeRole::Full => {}
         NodeRole::Edge => edge(config, reader),
@@ -113,12 +119,6 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
 }
 
 fn arbiter(config: &Config, reader: &mut Reader<'_>) {
-    for key in NOT_ON_ARBITERS.split(' ') {
-        if reader.has(key) {
-            reader.complain_at(key, format!("an arbiter does not use {key}; set it on the full nodes"));
-        }
-    }
-
     if config.cluster.member.iter().all(|member| member.arbiter) {
         reader.complain_at(
             "node.role",
@@ -128,12 +128,6 @@ fn arbiter(config: &Config, reader: &mut Reader<'_>) {
 }
 
 fn edge(config: &Config, reader: &mut Reader<'_>) {
-    for key in NOT_ON_EDGES.split(' ') {
-        if reader.has(key) {
-            reader.complain_at(key, format!("an edge does not use {key}; set it on the full nodes"));
-        }
-    }
-
     if config.cluster.member.is_empty() {
         reader.complain_at("node.role", "an edge needs the site's full nodes in [[cluster.member]]");
     }

@@ -1,6 +1,8 @@
 //! `[quirks]`: behaviour of other servers that existing clients rely on.
 
 use crate::file::Reader;
+use crate::key::OnRole::{Ignored, Used};
+use crate::key::Scope;
 use crate::section::section;
 use crate::value::{ImapWorkaround, Pop3Workaround, Separator};
 
@@ -10,6 +12,7 @@ section! {
         /// Format of POP3 UIDLs: %u is the UID and %v the UIDVALIDITY, with printf-style modifiers (%08Xu).
         /// The default is Dovecot's. A format with %f (file name) or %g (GUID) must be set before mail is
         /// adopted, because those UIDLs are stored during adoption.
+        #[key(scope = Scope::AllSites)]
         pop3_uidl_format: String = "%08Xu%08Xv".to_owned(),
         /// Hierarchy separator shown to IMAP clients: "/" or ".". Clients of a Dovecot or Courier Maildir may
         /// have cached names with ".", and treat mailboxes as new if it changes. Must be the same on all
@@ -23,6 +26,7 @@ section! {
         /// by default.
         pop3_lock: bool = true,
         /// Whether QUIT sets \Seen on the messages that a POP3 client has retrieved, as in Dovecot.
+        #[key(edge = Ignored)]
         pop3_sets_seen: bool = false,
         /// Dovecot's imap_client_workarounds: "delay-newmail", "tb-lsub-flags" and "tb-extra-mailbox-sep". The
         /// last is always in effect.
@@ -32,6 +36,7 @@ section! {
         /// IMAP capabilities that are neither offered nor enabled, such as ["UTF8=ACCEPT", "IMAP4rev2"]. These two
         /// change how mailbox names are spelled, so hide them if the previous server lacked them. An edge hides
         /// its own list and that of the full nodes.
+        #[key(edge = Used)]
         hidden_capabilities: Vec<String> = Vec::new(),
     }
 }

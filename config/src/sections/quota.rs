@@ -2,6 +2,7 @@
 
 use crate::check::check_command;
 use crate::file::Reader;
+use crate::key::Reload;
 use crate::section::{Tables, section};
 use crate::value::{QuotaResource, Size};
 
@@ -12,31 +13,42 @@ section! {
         name: String = "User quota".to_owned(),
         /// Maximum bytes per account. "0" means no limit. Dovecot's quota_rule field in the user database
         /// overrides it.
+        #[key(reload = Reload::Live)]
         storage: Size = Size(0),
         /// Maximum messages per account. 0 means no limit. The user database can override it.
+        #[key(reload = Reload::Live)]
         messages: u32 = 0,
         /// Percentage by which the last delivered message may exceed the storage quota.
+        #[key(reload = Reload::Live)]
         grace_percent: u32 = 10,
         /// Whether delivery to a full account fails temporarily (452), so that the MTA retries, instead of
         /// bouncing (552).
+        #[key(reload = Reload::Live)]
         full_tempfail: bool = false,
         /// With `false`, delivered mail is stored even in a full account. Clients still cannot add any.
+        #[key(reload = Reload::Live)]
         limits_deliveries: bool = true,
         /// The grace as a size. It replaces grace_percent.
+        #[key(reload = Reload::Live)]
         grace: Option<Size> = None,
         /// Defaults for the fields quota_rule, quota_rule2 and so on, such as "Trash:storage=+100M".
+        #[key(reload = Reload::Live)]
         rules: Vec<String> = Vec::new(),
         /// The dictionary that receives priv/quota/storage and priv/quota/messages after each change.
         report_to: Option<String> = None,
         /// Whether to keep the file maildirsize up to date, for panels that read it.
         maildirsize: bool = false,
         /// The policy service's action for a message that fits.
+        #[key(reload = Reload::Live)]
         policy_success: String = "DUNNO".to_owned(),
         /// Its action for an unknown recipient.
+        #[key(reload = Reload::Live)]
         policy_nouser: String = "DUNNO".to_owned(),
         /// Its action for a full account.
+        #[key(reload = Reload::Live)]
         policy_overquota: String = "552 5.2.2 Mailbox is full".to_owned(),
         /// Its action for a message that is larger than the whole quota. Defaults to policy_overquota.
+        #[key(reload = Reload::Live)]
         policy_toolarge: Option<String> = None,
         /// Programs to run when usage crosses a threshold. Only the first entry that a change crosses runs.
         warning: Tables<QuotaWarning> = Tables::default(),

@@ -1,12 +1,11 @@
 //! `[relay]`: the MTAs that take outgoing mail.
 
-use std::path::PathBuf;
-
 use auth::passdb::SecretText;
 
 use super::Config;
 use crate::check::is_host_and_port;
 use crate::file::Reader;
+use crate::named::CaFile;
 use crate::section::section;
 use crate::value::RelayTls;
 
@@ -18,7 +17,7 @@ section! {
         /// "none", "starttls" or "implicit". With TLS, the MTA's certificate must have its name in relay.to.
         tls: RelayTls = RelayTls::None,
         /// The CA of the MTAs' certificates. Defaults to the system's CAs.
-        ca: Option<PathBuf> = None,
+        ca: Option<CaFile> = None,
         /// The name with which the node logs in at the MTA.
         user: Option<String> = None,
         /// Its password, or "file:PATH" or "env:NAME".

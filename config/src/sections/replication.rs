@@ -1,11 +1,12 @@
 //! `[replication]`: the peer sites, and what is exchanged with each.
 
-use std::path::PathBuf;
-
 use model::user_pattern::AccountNames;
 
 use super::Config;
 use crate::file::Reader;
+use crate::key::OnRole::{Ignored, Used};
+use crate::key::{Copied, Reload, Scope};
+use crate::named::IdentityFile;
 use crate::section::{Tables, section};
 use crate::value::{Direction, ReplicationMode, SiteRole, Size};
 
@@ -14,17 +15,21 @@ section! {
     Replication requires [] {
         /// This site's slot number, 0 to 15. Never reuse the slot of another site, because it is recorded in
         /// the accounts.
+        #[key(scope = Scope::Node, arbiter = Used)]
         slot: u8 = 0,
         /// Whether this site is a standby, which receives changes but serves no users until
         /// `roost replication promote`.
         standby: bool = false,
         /// Whether a standby allows read-only IMAP access, so that users can check that their mail is there.
+        #[key(copied = Copied::WithinSite, arbiter = Ignored)]
         standby_imap: bool = false,
         /// A node that opens an account cannot distinguish a restart from a restore from backup until every
         /// peer site has reported its state. New mail is accepted meanwhile. If `false`, it is shown with
         /// much higher UIDs. If `true`, it stays hidden until then, so that no UID can be assigned twice.
+        #[key(arbiter = Ignored)]
         strict_uids: bool = false,
         /// Peer sites that replicate the same accounts. Omit this for a standalone site.
+        #[key(copied = Copied::WithinSite)]
         site: Tables<ReplicationSite> = Tables::default(),
         /// Per-user overrides of the replication mode. The first entry that matches a user applies.
         accounts: Tables<ReplicationUsers> = Tables::default(),
@@ -39,7 +44,8 @@ section! {
         /// The peer's `replication.slot`.
         slot: u8 = 0,
         /// The CA that signs the peer's node certificates. Defaults to cluster.tls.ca.
-        ca: Option<PathBuf> = None,
+        #[key(reload = Reload::WithCertificates)]
+        ca: Option<IdentityFile> = None,
         /// The `listen.peer` addresses of the peer's nodes. A site that has joined by a token needs neither these
         /// nor a CA.
         peers: Vec<String> = Vec::new(),
@@ -48,6 +54,7 @@ section! {
         mode: ReplicationMode = ReplicationMode::Async,
         /// Users to replicate with this peer: "ada@example.org", or "*@example.org" for a whole domain. "!"
         /// excludes. An account's former names count too. Must be the same at both sites.
+        #[key(scope = Scope::AllSites)]
         users: Vec<String> = vec!["*".to_owned()],
         /// Direction of replication: "both", "send" (accept nothing from the peer) or "receive" (send nothing
         /// to the peer).
@@ -58,9 +65,11 @@ section! {
         may: Vec<SiteRole> = vec![SiteRole::Originate, SiteRole::Relay, SiteRole::Home, SiteRole::Bodies],
         /// Maximum bytes per second that each node sends to the peer. "0" means no limit. Single changes and
         /// small messages are not delayed.
+        #[key(reload = Reload::Live)]
         bandwidth: Size = Size(0),
         /// The part of that bandwidth available for comparing accounts and for sending missing data that is
         /// no longer in any journal.
+        #[key(reload = Reload::Live)]
         compare_bandwidth: Size = Size(0),
     }
 }

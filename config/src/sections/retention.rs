@@ -6,10 +6,12 @@ use model::user_pattern::{AccountNames, exclusion};
 
 use crate::duration::MailPeriod;
 use crate::file::Reader;
+use crate::key::Scope;
 use crate::section::section;
 
 section! {
     /// `[[retention]]`
+    #[key(scope = Scope::AllSites)]
     Retention requires ["keep"] {
         /// User names, with the wildcards * and ?. "!" excludes. An account's former names count too. If several rules
         /// match, the longest period applies.

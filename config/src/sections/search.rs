@@ -1,10 +1,11 @@
 //! `[search]`: what searches match, and the full-text index.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::check::{check_command, check_duration, check_url};
 use crate::file::Reader;
+use crate::key::{Copied, Scope};
+use crate::named::CaFile;
 use crate::section::{Tables, section};
 use crate::value::{DatabaseUrl, SearchEngine, Size};
 
@@ -17,11 +18,14 @@ section! {
         /// for all nodes in OpenSearch or Elasticsearch. With "none", every search reads the messages.
         engine: SearchEngine = SearchEngine::Embedded,
         /// embedded: the space for all indexes on this node. Those used least recently are removed first.
+        #[key(scope = Scope::SiteOrNode)]
         max_size: Size = Size::mebibytes(20 << 10),
         /// opensearch: the cluster, as in "https://user:password@host:9200", or "file:PATH" or "env:NAME".
+        #[key(copied = Copied::WithinSite)]
         url: Option<DatabaseUrl> = None,
         /// The CA of the certificates of the cluster and of Tika servers. Defaults to the system's CAs.
-        ca: Option<PathBuf> = None,
+        #[key(copied = Copied::WithinSite)]
+        ca: Option<CaFile> = None,
         /// Larger attachments are not searched.
         extract_max_size: Size = Size::mebibytes(20),
         /// An attachment whose extraction takes longer is not searched.

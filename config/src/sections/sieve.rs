@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use crate::check::{check_command, check_duration, is_host_and_port};
 use crate::file::Reader;
+use crate::key::{Key, Reload};
+use crate::named::{Reference, SieveDirectory};
 use crate::scripts::{PersonalScripts, ScriptSource};
-use crate::section::{Tables, section};
+use crate::section::{Item as _, Tables, section};
 use crate::value::{ImapCause, ScoreType, Size};
 
 section! {
@@ -18,10 +20,13 @@ section! {
         /// Scripts that run before the user's own script, which runs only if they keep the message. Each is a
         /// file, a directory or "dict:NAME". A path with ~, %u, %n or %d, or after "optional:", may be missing.
         /// Changes apply at once. Files must be the same on all nodes.
+        #[key(reload = Reload::WithScripts)]
         before: Vec<ScriptSource> = Vec::new(),
         /// Like before, for scripts that run after the user's own, if it keeps the message or does not exist.
+        #[key(reload = Reload::WithScripts)]
         after: Vec<ScriptSource> = Vec::new(),
         /// Like before, for a script that runs only if the user has no active script.
+        #[key(reload = Reload::WithScripts)]
         default: Option<ScriptSource> = None,
         /// Dovecot's sieve setting, such as "file:/var/sieve/%u;active=/var/sieve/%u.sieve". The scripts there
         /// are copied into an account when it is first opened.
@@ -30,7 +35,8 @@ section! {
         run_personal: bool = true,
         /// Directory of NAME.sieve files that scripts can use with 'include :global "NAME"'. They are
         /// reloaded when they change, and must be the same on all nodes.
-        global: Option<PathBuf> = None,
+        #[key(reload = Reload::WithScripts)]
+        global: Option<SieveDirectory> = None,
         /// Header fields that no script can add or delete (addheader, deleteheader), such as "X-Verified". Received and Auto-Submitted
         /// are never deleted.
         protected_headers: Vec<String> = Vec::new(),
@@ -69,6 +75,7 @@ section! {
         /// The header field that virustest reads.
         virustest: ScoreHeader = ScoreHeader::default(),
         /// Scripts and programs that run on IMAP events, for example to train a spam filter.
+        #[key(reload = Reload::WithScripts)]
         imap: Tables<ImapSieve> = Tables::default(),
     }
 }
@@ -121,17 +128,10 @@ section! {
 impl Sieve {
     /// All of the operator's scripts, each with its key.
     pub fn sources(&self) -> impl Iterator<Item = (&'static str, &ScriptSource)> {
-        let lists = [
-            ("sieve.before", &self.before[..]),
-            ("sieve.after", &self.after),
-            ("sieve.default", self.default.as_slice()),
-        ];
-        let of_imap = self
-            .imap
-            .iter()
-            .flat_map(|rule| [&rule.before, &rule.after])
-            .map(|source| ("sieve.imap", source.as_slice()));
-        lists.into_iter().chain(of_imap).flat_map(|(key, list)| list.iter().map(move |source| (key, source)))
+        self.references_at(Key::named("sieve")).into_iter().filter_map(|(key, reference)| match reference {
+            Reference::Sieve(source) => Some((key, source)),
+            Reference::File { .. } | Reference::Secret(_) => None,
+        })
     }
 }
 

@@ -1,10 +1,12 @@
 //! `[tls]`: the certificates that clients see.
 
 use std::collections::HashSet;
-use std::path::PathBuf;
 
 use crate::check::check_key_pair;
 use crate::file::Reader;
+use crate::key::OnRole::{Ignored, Used};
+use crate::key::Scope;
+use crate::named::IdentityFile;
 use crate::section::{Tables, section};
 use crate::value::TlsVersion;
 
@@ -12,14 +14,19 @@ section! {
     /// `[tls]`
     Tls requires [] {
         /// PEM file with the certificate chain.
-        certificate: Option<PathBuf> = None,
+        #[key(scope = Scope::Node, edge = Used, arbiter = Used)]
+        certificate: Option<IdentityFile> = None,
         /// PEM file with the private key.
-        key: Option<PathBuf> = None,
+        #[key(scope = Scope::Node, edge = Used, arbiter = Used)]
+        key: Option<IdentityFile> = None,
         /// Minimum TLS version: "1.2" or "1.3".
+        #[key(edge = Used, arbiter = Used)]
         min_version: TlsVersion = TlsVersion::V12,
         /// Whether plain listeners offer STARTTLS.
+        #[key(edge = Used, arbiter = Ignored)]
         starttls: bool = true,
         /// Additional certificates, selected by the server name that the client requests (SNI).
+        #[key(scope = Scope::Node, edge = Used, arbiter = Used)]
         sni: Tables<Sni> = Tables::default(),
     }
 }
@@ -30,9 +37,9 @@ section! {
         /// The server name to match. The wildcard in "*.example.org" matches one label.
         name: String = String::new(),
         /// PEM file with the certificate chain.
-        certificate: PathBuf = PathBuf::new(),
+        certificate: IdentityFile = IdentityFile::default(),
         /// PEM file with the private key.
-        key: PathBuf = PathBuf::new(),
+        key: IdentityFile = IdentityFile::default(),
     }
 }
 

@@ -89,8 +89,8 @@ pub fn hook_script(config: &Config, options: &ScriptOptions) -> Result<Option<Sc
     Ok(config
         .lua
         .script
-        .clone()
-        .map(|path| Script::open(path, Default::default(), options.clone()))
+        .as_deref()
+        .map(|path| Script::open(path.to_owned(), Default::default(), options.clone()))
         .transpose()?)
 }
 

@@ -64,7 +64,10 @@ pub fn identity(config: &Config) -> PeerIdentity {
 pub fn authority(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<CertificateAndKey> {
     let tls = &config.cluster.tls;
     let directory = config.node.state_dir.join(DIRECTORY);
-    let (certificate, key) = tls.ca.clone().zip(tls.ca_key.clone()).unwrap_or_else(|| paths(&directory, CA));
+    let (certificate, key) = match (&tls.ca, &tls.ca_key) {
+        (Some(certificate), Some(key)) => (certificate.to_path_buf(), key.to_path_buf()),
+        _ => paths(&directory, CA),
+    };
     if tls.ca_key.is_none() && !fs.exists(&certificate)? {
         fs.create_dir_all(&directory)?;
         write(fs, &directory, CA, &pki::make_ca()?)?;
@@ -81,7 +84,9 @@ pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
     let identity = identity(config);
     let tls = &config.cluster.tls;
     let files = match (&tls.ca, &tls.certificate, &tls.key) {
-        (Some(ca), Some(certificate), Some(key)) => (ca.clone(), certificate.clone(), key.clone()),
+        (Some(ca), Some(certificate), Some(key)) => {
+            (ca.to_path_buf(), certificate.to_path_buf(), key.to_path_buf())
+        }
         (_, None, None) => generated_files(config, fs, keys)?,
         _ => anyhow::bail!(
             "[cluster.tls] takes ca, certificate and key together; `roost cluster pki` makes them"
@@ -289,7 +294,11 @@ fn generated_files(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<(Pat
         fs.create_dir_all(&directory)?;
         write(fs, &directory, &name, &pki::issue(&ca, &identity, &[])?)?;
     }
-    Ok((config.cluster.tls.ca.clone().unwrap_or_else(|| paths(&directory, CA).0), certificate, key))
+    Ok((
+        config.cluster.tls.ca.as_deref().map_or_else(|| paths(&directory, CA).0, Into::into),
+        certificate,
+        key,
+    ))
 }
 
 fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {

@@ -95,7 +95,9 @@ pub fn start_passwd_reader(config: &Config) -> Result<()> {
     let databases = config.auth.passdb.iter().chain(config.auth.userdb.iter());
     let files = databases.filter(|entry| entry.driver == config::Driver::PasswdFile);
     let paths: Vec<_> = files
-        .filter_map(|entry| entry.path.clone().or_else(|| Some(entry.passwd_files()?.directory())))
+        .filter_map(|entry| {
+            entry.path.as_deref().map(Path::to_owned).or_else(|| Some(entry.passwd_files()?.directory()))
+        })
         .collect();
     pam::files::start(user.uid(), user.gid(), &paths).context("cannot start the helper for passwd-files")
 }

@@ -2,7 +2,6 @@
 
 mod passdb;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use auth::UserName;
@@ -12,6 +11,9 @@ use auth::variables::{Template, VariableSource};
 use super::{Config, Listen};
 use crate::check::{check_command, check_duration};
 use crate::file::Reader;
+use crate::key::OnRole::{Ignored, Used};
+use crate::key::Scope;
+use crate::named::IdentityFile;
 use crate::section::{Tables, section};
 use crate::value::{Driver, LoginService, Mechanism, Plaintext, Service};
 
@@ -23,22 +25,28 @@ section! {
         /// SASL mechanisms: PLAIN, LOGIN, SCRAM-SHA-256, SCRAM-SHA-1, GSSAPI. SCRAM is offered only if every user's
         /// stored password supports it ({SCRAM-SHA-256} or {PLAIN}). Clients prefer SCRAM, so offering it
         /// would lock out users with other hashes. OAUTHBEARER and XOAUTH2 are added if a passdb is "oauth2".
+        #[key(edge = Used)]
         mechanisms: Vec<Mechanism> = vec![Mechanism::Plain, Mechanism::Login, Mechanism::ScramSha256],
         /// When plaintext passwords are accepted without TLS: "never", "loopback", "trusted" (loopback and
         /// trusted_networks) or "always".
+        #[key(edge = Used)]
         plaintext_without_tls: Plaintext = Plaintext::Loopback,
         /// If `true`, plaintext_without_tls does not apply to listen.sasl, where the MTA has its own rule.
         mta_decides_plaintext: bool = false,
         /// Domain appended to user names that have none.
+        #[key(scope = Scope::AllSites, edge = Ignored)]
         default_realm: Option<String> = None,
         /// Rewrites each name before it is looked up. "%n" drops the domain.
+        #[key(edge = Ignored)]
         username_format: Option<String> = None,
         /// The characters that the name of a login or a recipient may have. Any other name is unknown. "" allows all.
+        #[key(edge = Ignored)]
         username_chars: String = String::new(),
         /// Separates the names in USER*MASTER, if there is a master passdb. "" allows only SASL PLAIN's form.
         master_separator: String = "*".to_owned(),
         /// How long an answer from SQL or LDAP is reused. A changed password or a disabled login takes this
         /// long to apply.
+        #[key(edge = Ignored)]
         cache: Duration = Duration::ZERO,
         /// Delay after the first failed login from an address. It doubles with each further failure.
         failure_delay: Duration = Duration::from_secs(2),
@@ -50,22 +58,30 @@ section! {
         /// failed logins do not delay other users, and limits.connections_unauthenticated does not apply.
         /// Only they may connect to a listener that has proxy_protocol = true, or name a client's address with
         /// XCLIENT or ID.
+        #[key(edge = Used)]
         trusted_networks: Vec<Network> = Vec::new(),
         /// Networks of the MTAs that may use listen.sasl besides this host. They send passwords in plain text.
+        #[key(edge = Ignored)]
         sasl_networks: Vec<Network> = Vec::new(),
         /// The values of the field host that mean this site. A user who has proxy_maybe and another host
         /// cannot log in.
+        #[key(edge = Ignored)]
         local_hosts: Vec<String> = Vec::new(),
         /// Whether an IMAP client may use UNAUTHENTICATE to log in again on the same connection. Turn it off
         /// behind a proxy that checks logins. It is never offered to trusted_networks.
+        #[key(edge = Ignored)]
         unauthenticate: bool = true,
         /// Maximum number of password hashes computed concurrently. 0 means one per processor.
+        #[key(scope = Scope::SiteOrNode, edge = Ignored)]
         hashes_max: u32 = 0,
         /// The dictionary that receives the time of each login, in UNIX seconds.
+        #[key(edge = Ignored)]
         last_login_to: Option<String> = None,
         /// The key of that time, below "shared/". %s is the service.
+        #[key(edge = Ignored)]
         last_login_key: String = "last-login/%u".to_owned(),
         /// The services that count as a login: "imap", "pop3", "sieve", "jmap", "lmtp" and "lda".
+        #[key(edge = Ignored)]
         last_login_services: Vec<Service> = vec![Service::Imap, Service::Pop3],
         /// Logins with Kerberos tickets.
         gssapi: Gssapi = Gssapi::default(),
@@ -83,7 +99,7 @@ section! {
     /// `[auth.gssapi]`
     Gssapi requires [] {
         /// The keys of the service principals, such as imap/HOST. Only root needs to be able to read the file.
-        keytab: Option<PathBuf> = None,
+        keytab: Option<IdentityFile> = None,
         /// The realms whose users may log in. By default, only that of the service.
         realms: Vec<String> = Vec::new(),
     }

@@ -1,7 +1,6 @@
 //! `[[auth.passdb]]` and `[[auth.userdb]]`: one user database, and the keys of each driver.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use auth::Scheme;
 use auth::passdb::{PasswdFilesOptions, SecretText};
@@ -9,6 +8,7 @@ use auth::scheme::StoredPassword;
 use auth::variables::Template;
 
 use crate::file::Reader;
+use crate::named::{CaFile, SecretFile, UsersFile};
 use crate::section::{Section as _, section};
 use crate::value::{DatabaseUrl, Driver, Mechanism, ShownSecret};
 
@@ -18,7 +18,7 @@ section! {
         /// "passwd-file", "static", "sql", "ldap", "pam", "passwd", "oauth2", "http", "dict" or "lua".
         driver: Driver = Driver::PasswdFile,
         /// passwd-file: the file, in Dovecot's syntax: user:{SCHEME}hash:uid:gid::home::extra. lua: the script.
-        path: Option<PathBuf> = None,
+        path: Option<UsersFile> = None,
         /// passwd-file: instead of path, a file for each domain (%d) or service (%s), as in
         /// "/etc/domains/%d/passwd". A name without a domain belongs to its file's domain.
         path_pattern: Option<String> = None,
@@ -54,7 +54,7 @@ section! {
         allow_all_users: Option<bool> = None,
         /// sql, ldap, oauth2, dict: a Dovecot 2.3 file such as dovecot-sql.conf.ext.
         /// The keys below override its settings.
-        dovecot_file: Option<PathBuf> = None,
+        dovecot_file: Option<SecretFile> = None,
         /// The servers, in order of preference: postgres://, mysql://, sqlite:PATH, ldap://, ldaps://,
         /// https://, redis:// or proxy:SOCKET:NAME. "file:PATH" and "env:NAME" read the URL from there.
         url: Option<Vec<DatabaseUrl>> = None,
@@ -90,7 +90,7 @@ section! {
         tls: Option<bool> = None,
         /// ldap, oauth2, http: the PEM file of the CA that signed the server's certificate.
         /// Defaults to the system's CAs.
-        tls_ca_cert_file: Option<PathBuf> = None,
+        tls_ca_cert_file: Option<CaFile> = None,
         /// pam: the file in /etc/pam.d. Defaults to "roost".
         service: Option<String> = None,
         /// oauth2: the provider's signing keys, to verify tokens without a request for each login.

@@ -13,7 +13,9 @@ use toml::de::DeValue;
 use crate::check::{are_nested, check_duration};
 use crate::duration::MailPeriod;
 use crate::file::Reader;
+use crate::key::Scope;
 use crate::location::MailLocation;
+use crate::named::SecretFile;
 use crate::section::{Tables, section};
 use crate::user_path::UserPath;
 use crate::value::{Adoption, Compression, Durability, FileOwner, MailFormat, MissingHome, Value};
@@ -26,6 +28,7 @@ section! {
     /// `[mail]`
     Mail requires [] {
         /// Root of the mail tree, on a local disk or NFS. All nodes of the site must use the same tree.
+        #[key(scope = Scope::Node)]
         root: PathBuf = "/srv/mail".into(),
         /// Format of new accounts: "maildir", "mdbox" (many messages per file), "sdbox" (one message per file) or
         /// "objects" (in [mail.objects]). Accounts that already have mail keep their format until `roost convert`.
@@ -56,14 +59,17 @@ section! {
         name_escape: Option<String> = None,
         /// In mail that is received from this day on, such as "2030-12-31", markers like "AW:" and "SV:" count as
         /// "Re:" for thread ids. Choose a day that has not begun, set it at all sites, and never change it.
+        #[key(scope = Scope::AllSites)]
         reply_markers_from: Option<crate::Day> = None,
         /// With "automatic", another server's store is adopted when its account is first used. With "manual", it
         /// is left alone until `roost adopt`, and its user's logins and mail are deferred.
         adopt: Adoption = Adoption::Automatic,
         /// With "run_as", all mail belongs to node.run_as. With "userdb", an account's files are used with the uid
         /// and groups that the user database gives its user. The node must then be started as root.
+        #[key(scope = Scope::NodeButEqual)]
         owner: FileOwner = FileOwner::RunAs,
         /// With owner = "userdb", users with a lower uid are not served, and the node cannot take such a uid.
+        #[key(scope = Scope::NodeButEqual)]
         first_valid_uid: u32 = 500,
         /// With "fsync", an acknowledged change is on stable storage. With "relaxed", it may be lost if the
         /// machine crashes.
@@ -109,9 +115,9 @@ section! {
     /// `[mail.encryption]`
     Encryption requires [] {
         /// An EC or RSA public key in PEM. If it is set, new mail and this node's caches are encrypted.
-        public_key: Option<PathBuf> = None,
+        public_key: Option<SecretFile> = None,
         /// The private keys of all public keys that stored mail may be encrypted for, in PEM without a password.
-        private_keys: Vec<PathBuf> = Vec::new(),
+        private_keys: Vec<SecretFile> = Vec::new(),
     }
 }
 

@@ -1,17 +1,18 @@
 //! `[mail.objects]`: the site's S3 bucket.
 
-use std::path::PathBuf;
-
 use auth::passdb::SecretText;
 
 use super::Mail;
 use crate::check::is_url;
 use crate::file::Reader;
+use crate::key::{Copied, Scope};
+use crate::named::CaFile;
 use crate::section::section;
-use crate::value::{MailFormat, Size};
+use crate::value::{AccessKeyId, MailFormat, Size};
 
 section! {
     /// `[mail.objects]`
+    #[key(copied = Copied::WithinSite)]
     Objects requires [] {
         /// The site's bucket, as "s3://BUCKET" or "s3://BUCKET/PREFIX".
         url: Option<String> = None,
@@ -20,12 +21,13 @@ section! {
         /// The region that requests are signed for.
         region: String = "us-east-1".to_owned(),
         /// The id of the access key, or "file:PATH" or "env:NAME".
-        access_key: Option<SecretText> = None,
+        access_key: Option<AccessKeyId> = None,
         /// The secret of the access key, or "file:PATH" or "env:NAME".
         secret_key: Option<SecretText> = None,
         /// A CA for the server's certificate, in addition to the system's.
-        ca: Option<PathBuf> = None,
+        ca: Option<CaFile> = None,
         /// The space for copies of recently used objects, in node.state_dir.
+        #[key(scope = Scope::SiteOrNode)]
         cache: Size = Size::mebibytes(10 << 10),
     }
 }

@@ -28,47 +28,14 @@ fn around(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 impl AllowedPaths {
     pub fn of(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> String) -> Result<Self> {
-        let tls = &config.tls;
-        let peers = &config.cluster.tls;
         for path in &config.node.sandbox_paths {
             ensure!(path.exists(), "node.sandbox_paths: {} does not exist", path.display());
         }
 
         let mut paths =
             Self { readable: SYSTEM.map(Into::into).into(), writable: config.node.sandbox_paths.clone() };
-        let files = [
-            &tls.certificate,
-            &tls.key,
-            &peers.ca,
-            &peers.ca_key,
-            &peers.certificate,
-            &peers.key,
-            &peers.revoked,
-            &config.auth.gssapi.keytab,
-            &config.relay.ca,
-            &config.jmap.push.ca,
-            &config.search.ca,
-            &config.mail.objects.ca,
-            &config.backup.ca,
-            &config.sieve.global,
-        ]
-        .into_iter()
-        .chain(config.replication.site.iter().map(|site| &site.ca))
-        .chain(config.events.webhook.iter().map(|hook| &hook.ca))
-        .chain(
-            config
-                .auth
-                .passdb
-                .iter()
-                .chain(&*config.auth.userdb)
-                .flat_map(|entry| [&entry.path, &entry.tls_ca_cert_file]),
-        )
-        .flatten()
-        .chain(tls.sni.iter().flat_map(|sni| [&sni.certificate, &sni.key]))
-        .chain(config.secret_files());
-        paths.readable.extend(
-            files.map(PathBuf::as_path).chain([config_file, "/etc/resolv.conf".as_ref()]).flat_map(around),
-        );
+        let files = config.named_files().into_iter().map(|file| file.path.as_path());
+        paths.readable.extend(files.chain([config_file, "/etc/resolv.conf".as_ref()]).flat_map(around));
         let databases = config.auth.passdb.iter().chain(&*config.auth.userdb);
         paths.readable.extend(databases.filter_map(|entry| Some(entry.passwd_files()?.directory())));
         paths.readable.extend(
@@ -113,15 +80,11 @@ impl AllowedPaths {
         let personal = sieve.personal.iter().flat_map(|own| [&own.directory, &own.active]);
         self.writable.extend(sides.flatten().chain(personal.clone()).filter_map(UserPath::common_prefix));
 
-        let on_imap = sieve.imap.iter().flat_map(|entry| [&entry.before, &entry.after]).flatten();
-        let scripts =
-            sieve.before.iter().chain(&sieve.after).chain(&sieve.default).chain(on_imap).filter_map(
-                |source| match source {
-                    ScriptSource::Required(path) => Some(path.clone()),
-                    ScriptSource::Optional(path) => path.common_prefix(),
-                    ScriptSource::Dict { .. } => None,
-                },
-            );
+        // The required scripts are among the named files.
+        let scripts = sieve.sources().filter_map(|(_, source)| match source {
+            ScriptSource::Optional(path) => path.common_prefix(),
+            ScriptSource::Required(_) | ScriptSource::Dict { .. } => None,
+        });
         let personal = personal.filter_map(UserPath::common_prefix);
         self.readable.extend(scripts.chain(personal).flat_map(|path| around(&path)));
     }

@@ -5,14 +5,10 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use auth::passdb::SecretText;
-use config::{Config, ReplicationSite};
+use config::{Config, Key, ReplicationSite, Scope};
 use sha2::{Digest, Sha256};
 
 use crate::settings::keys::{is_below, must_agree};
-
-/// Keys, or tables of keys, that all sites must share.
-const AT_ALL_SITES: &str = "auth.default_realm retention acl.prefix acl.explicit_inbox acl.private_seen quirks.pop3_uidl_format \
-    mail.reply_markers_from";
 
 /// By key.
 pub type Digests = BTreeMap<String, String>;
@@ -68,7 +64,8 @@ fn spellings(config: &Config, config_file: &Path) -> Vec<(String, &'static str)>
 }
 
 pub fn for_site(config: &Config, peer: &ReplicationSite) -> Digests {
-    let mut all = digests(&changed_keys(config), AT_ALL_SITES.split(' '));
+    let compared = Key::outermost(|key| key.scope == Scope::AllSites);
+    let mut all = digests(&changed_keys(config), compared.into_iter());
     all.insert("replication.site.users".to_owned(), digest(users_of(peer)));
     all
 }

@@ -2,34 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use config::Key;
 use toml::{Table, Value};
-
-/// A node's identity, addresses and paths, and whatever decides its privileges.
-const OWN: &str = "node listen mail.root mail.owner mail.first_valid_uid cluster.site cluster.groups cluster.member \
-    cluster.joined cluster.tls replication.slot tls.certificate tls.key tls.sni log.audit";
-/// Own keys that the nodes of a site must agree on all the same.
-const OWN_BUT_EQUAL: &str = "mail.owner mail.first_valid_uid";
-/// Keys of the site that depend on the machine, so that a node may have another value.
-const MAY_DIFFER: &str = "limits.connections limits.account_memory limits.account_threads auth.hashes_max \
-    search.max_size mail.objects.cache log api.tls";
 
 /// Whether `key` is `name`, or a key in that table or array.
 pub fn is_below(key: &str, name: &str) -> bool {
     key.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// `names` are separated by spaces.
-pub fn is_below_any(key: &str, names: &str) -> bool {
-    names.split(' ').any(|name| is_below(key, name))
-}
-
 pub fn is_own(key: &str) -> bool {
-    is_below_any(key, OWN)
+    Key::named(key).properties.scope.is_own()
 }
 
 /// Whether all nodes of a site need the same value.
 pub fn must_agree(key: &str) -> bool {
-    is_below_any(key, OWN_BUT_EQUAL) || !(is_own(key) || is_below_any(key, MAY_DIFFER))
+    Key::named(key).properties.scope.must_agree()
 }
 
 /// Values by their dotted names. An array is one value.

@@ -2,13 +2,11 @@
 
 use backup::IdRules;
 use chrono::{NaiveDate, NaiveTime};
+use config::Key;
 use serde::{Deserialize, Serialize};
 
 use super::node_file::NodeFile;
 use super::{SiteSettings, keys};
-
-/// What a new node does not take over from the one that has made the backup.
-const OF_THE_LOST_NODE: &str = "node.id node.name node.weight cluster.member cluster.tls";
 
 #[derive(Serialize, Deserialize)]
 pub struct SavedSettings {
@@ -22,8 +20,8 @@ pub struct SavedSettings {
 impl SavedSettings {
     /// Blocking.
     pub fn of(file: &NodeFile) -> Result<Self, Vec<String>> {
-        let machine =
-            keys::select(&file.table, |key| keys::is_own(key) && !keys::is_below_any(key, OF_THE_LOST_NODE));
+        let is_restored = |key: &str| Key::named(key).properties.copied.reaches_restored_node();
+        let machine = keys::select(&file.table, |key| keys::is_own(key) && is_restored(key));
         let site = file.taken()?.map_or_else(|| file.site_part().0, |taken| taken.settings);
         Ok(Self { site, machine: machine.to_string(), version: Some(env!("CARGO_PKG_VERSION").to_owned()) })
     }

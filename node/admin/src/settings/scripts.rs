@@ -5,17 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use config::FileKind;
+use config::{FileKind, Key, ValueKind};
 use nfs_compat::{DiskFs, EntryKind, Fs, publish};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use toml::Table;
 
-use super::keys::{is_below_any, visit_strings, without_indexes};
+use super::keys::visit_strings;
 use crate::delivery::global_scripts::script_files;
-
-const SCRIPT_KEYS: &str = "sieve.before sieve.after sieve.default sieve.global sieve.imap.before sieve.imap.after \
-    lua.script auth.passdb.path auth.userdb.path";
 
 /// By the path as the settings have it.
 pub type Scripts = BTreeMap<String, Script>;
@@ -111,7 +108,8 @@ pub fn install(scripts: &Scripts, directory: &Path) -> Result<()> {
 /// Makes the settings name the copies in `directory`.
 pub fn redirect(table: &mut Table, scripts: &Scripts, directory: &Path) {
     visit_strings(table, &mut |key, text| {
-        if let Some(script) = scripts.get(text).filter(|_| is_below_any(&without_indexes(key), SCRIPT_KEYS)) {
+        if let Some(script) = scripts.get(text).filter(|_| Key::named(key).value_kind() == ValueKind::Script)
+        {
             *text = script.place(directory, text).display().to_string();
         }
     });

@@ -1,14 +1,10 @@
 //! Finds the secrets that are written in a configuration itself.
 
+use config::{Key, ValueKind};
 use toml::Table;
 
-use super::keys::{is_below_any, visit_strings, without_indexes};
+use super::keys::{visit_strings, without_indexes};
 
-const SECRETS: &str = "auth.passdb.password auth.userdb.password auth.passdb.dnpass auth.userdb.dnpass \
-    api.tokens.token metrics.token events.webhook.secret mail.objects.secret_key backup.secret_key relay.password";
-const URLS: &str =
-    "auth.passdb.url auth.userdb.url dict.url search.url search.extract.url events.webhook.url";
-const DRIVER_SETTINGS: &str = "auth.passdb.settings auth.userdb.settings";
 /// The ends of the names of parameters and of drivers' settings that hold credentials.
 const SECRET_ENDINGS: [&str; 7] = ["pass", "password", "secret", "token", "key", "connect", "authorization"];
 
@@ -33,10 +29,12 @@ fn is_secret(key: &str, text: &str) -> bool {
     if text.starts_with("file:") || text.starts_with("env:") {
         return false;
     }
-    if is_below_any(key, DRIVER_SETTINGS) {
-        return names_secret(key) || has_credentials(text);
+    match Key::named(key).value_kind() {
+        ValueKind::Secret => true,
+        ValueKind::Url => has_credentials(text),
+        ValueKind::DriverSettings => names_secret(key) || has_credentials(text),
+        ValueKind::Plain | ValueKind::Script => false,
     }
-    is_below_any(key, SECRETS) || (is_below_any(key, URLS) && has_credentials(text))
 }
 
 fn names_secret(name: &str) -> bool {

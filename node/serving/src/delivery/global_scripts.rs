@@ -51,15 +51,15 @@ type ScriptStamp = Option<(SystemTime, u64)>;
 impl GlobalScripts {
     pub fn read(config: &config::Sieve, fs: Arc<dyn Fs>) -> Result<Self> {
         let required = config.sources().filter_map(|(key, source)| {
-            if let ScriptSource::Required(path) = source { Some((key, path)) } else { None }
+            if let ScriptSource::Required(path) = source { Some((key, path.as_path())) } else { None }
         });
         let mut watched = HashMap::new();
-        for (key, path) in required.chain(config.global.iter().map(|path| ("sieve.global", path))) {
+        for (key, path) in required.chain(config.global.as_deref().map(|path| ("sieve.global", path))) {
             for file in script_files(&*fs, path).context(key)? {
                 watched.insert(file.clone(), Arc::new(WatchedScript::read(&*fs, &file).context(key)?));
             }
         }
-        Ok(Self { global: config.global.clone(), watched: Mutex::new(watched), fs })
+        Ok(Self { global: config.global.as_deref().map(Into::into), watched: Mutex::new(watched), fs })
     }
 
     pub(super) fn required(&self, path: &Path) -> Vec<GlobalScript> {
@@ -195,14 +195,14 @@ mod tests {
             error.starts_with("sieve.after: ") && error.ends_with("line 2: there is no command 'magic'"),
             "{error}"
         );
-        let global = config::Sieve { global: Some(path("")), ..config::Sieve::default() };
+        let global = config::Sieve { global: Some(path("").into()), ..config::Sieve::default() };
         assert!(read(&global).err().unwrap().starts_with("sieve.global: "));
         let missing = config::Sieve {
             before: vec![ScriptSource::Required(path("none.sieve"))],
             ..config::Sieve::default()
         };
         assert!(read(&missing).err().unwrap().starts_with("sieve.before: "));
-        let missing = config::Sieve { global: Some(path("none")), ..config::Sieve::default() };
+        let missing = config::Sieve { global: Some(path("none").into()), ..config::Sieve::default() };
         assert!(read(&missing).err().unwrap().starts_with("sieve.global: "));
     }
 
@@ -210,7 +210,7 @@ mod tests {
     fn included_scripts_follow_changes_to_their_files() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("spam.sieve");
-        let config = config::Sieve { global: Some(home.path().to_owned()), ..config::Sieve::default() };
+        let config = config::Sieve { global: Some(home.path().into()), ..config::Sieve::default() };
         let operators = read(&config).unwrap();
         let reads_body = || operators.included("spam").map(|script| script.map(|script| script.reads_body()));
         assert_eq!(reads_body(), Ok(None));

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use anyhow::{Result, bail};
-use config::Config;
+use config::{Config, ReadBy};
 use nfs_compat::{DiskFs, ErrorKind, Fs};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -81,18 +81,10 @@ impl std::fmt::Display for StaleFile {
     }
 }
 
+/// The files that root reads for the node.
 pub fn configured(config: &Config) -> BTreeSet<&PathBuf> {
-    let tls = &config.tls;
-    let cluster = &config.cluster.tls;
-    // `cluster.tls.revoked` is left out, because an old copy of it would admit a revoked node.
-    [&tls.certificate, &tls.key, &cluster.ca, &cluster.ca_key, &cluster.certificate, &cluster.key]
-        .into_iter()
-        .chain([&config.auth.gssapi.keytab])
-        .chain(config.replication.site.iter().map(|site| &site.ca))
-        .flatten()
-        .chain(tls.sni.iter().flat_map(|sni| [&sni.certificate, &sni.key]))
-        .chain(config.secret_files())
-        .collect()
+    let files = config.named_files().into_iter();
+    files.filter(|file| file.read_by == ReadBy::NodeOrRoot).map(|file| file.path).collect()
 }
 
 impl KeyFiles {

@@ -66,9 +66,9 @@ impl BackupArgs {
             to: Some(to),
             endpoint: self.endpoint.clone().or_else(|| variable("AWS_ENDPOINT_URL")),
             region: self.region.clone().or_else(|| variable("AWS_REGION")),
-            access_key: Some(SecretText::Environment("AWS_ACCESS_KEY_ID".to_owned())),
+            access_key: Some(config::AccessKeyId(SecretText::Environment("AWS_ACCESS_KEY_ID".to_owned()))),
             secret_key: Some(SecretText::Environment("AWS_SECRET_ACCESS_KEY".to_owned())),
-            ca: self.ca.clone(),
+            ca: self.ca.clone().map(Into::into),
             ..config::Backup::default()
         })
     }
@@ -169,7 +169,7 @@ fn check_secrets(config: &Config, file: &Path, scripts: &Scripts) -> Result<(), 
     let is_saved = |path: &Path| scripts.keys().any(|name| file.with_file_name(name) == path);
 
     let mut missing = Vec::new();
-    for named in config.named_files().into_iter().filter(|named| named.key != "cluster.tls") {
+    for named in config.named_files().into_iter().filter(|named| !named.key.starts_with("cluster.tls.")) {
         if !(named.path.exists() || (named.kind == FileKind::Script && is_saved(named.path))) {
             let other = if named.kind == FileKind::PasswdFile { ", or name it with --users" } else { "" };
             missing.push(format!("{}: put back {}{other}", named.key, named.path.display()));

@@ -103,15 +103,14 @@ pub fn format(config: &Config) -> StoreKind {
 }
 
 pub fn tls(config: &Config, host: &str) -> tls::Options {
-    let default = config.tls.certificate.clone().zip(config.tls.key.clone());
-    let named = config.tls.sni.0.iter().map(|sni| {
-        (
-            sni.name.clone(),
-            tls::CertificateFiles { certificate: sni.certificate.clone(), key: sni.key.clone() },
-        )
-    });
+    let files = |certificate: &Path, key: &Path| tls::CertificateFiles {
+        certificate: certificate.to_owned(),
+        key: key.to_owned(),
+    };
+    let default = config.tls.certificate.as_deref().zip(config.tls.key.as_deref());
+    let named = config.tls.sni.iter().map(|sni| (sni.name.clone(), files(&sni.certificate, &sni.key)));
     tls::Options {
-        default: default.map(|(certificate, key)| tls::CertificateFiles { certificate, key }),
+        default: default.map(|(certificate, key)| files(certificate, key)),
         named: named.collect(),
         tls_1_2: config.tls.min_version == config::TlsVersion::V12,
         own_names: vec![host.to_owned(), "localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()],

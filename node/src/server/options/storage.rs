@@ -78,7 +78,7 @@ pub(crate) fn access(
         url: url.clone(),
         endpoint: connection.endpoint.clone(),
         region: connection.region.clone(),
-        access_key: secret(&format!("{section}.access_key"), access, keys)?,
+        access_key: secret(&format!("{section}.access_key"), &access.0, keys)?,
         secret_key: secret(&format!("{section}.secret_key"), key, keys)?,
         ca_pem: connection.ca.as_ref().map(|path| keys.read(&DiskFs::new(), path)).transpose()?,
     }))

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use async_trait::async_trait;
-use config::Config;
+use config::{Config, Key, Reload};
 use nfs_compat::DiskFs;
 use rpc::tls::NodeTls;
 use schemars::JsonSchema;
@@ -28,7 +28,7 @@ use crate::frontend::key_files::{Copies, KeyFiles, StaleFile};
 use crate::frontend::tls;
 use crate::server::http::access::load_tokens;
 use crate::server::{follow_roster, options, peer_listener};
-use crate::settings::keys::is_below_any;
+use crate::settings::keys::is_below;
 use crate::settings::node_file::NodeFile;
 use crate::settings::taken::TakenSettings;
 use crate::telemetry::logging;
@@ -194,7 +194,8 @@ impl Loaded {
         let old = running.roster.applied();
         let mut applied = changed(&old, &self.live);
         // What these name can change too, so they are reported by their effect.
-        applied.retain(|key| !is_below_any(key, "api.tokens cluster.tls") && !key.ends_with("].ca"));
+        let is_certificate = |key: &str| Key::named(key).properties.reload == Reload::WithCertificates;
+        applied.retain(|key| !is_below(key, "api.tokens") && !is_certificate(key));
 
         running.keys.renew(self.renewals);
         if self.has_new_certificate {
@@ -233,7 +234,8 @@ pub(crate) fn check_renewed_certificates(
     renewals: &Copies,
     keys: &Arc<KeyFiles>,
 ) -> Result<bool> {
-    let is_renewed = config.named_files().iter().any(|file| file.key == "tls" && renewals.has(file.path));
+    let is_renewed =
+        config.named_files().iter().any(|file| is_below(file.key, "tls") && renewals.has(file.path));
     if is_renewed {
         let certificates = options::tls(config, &options::node_name(config));
         tls::acceptor(&certificates, Arc::new(DiskFs::new()), Arc::clone(keys))?;

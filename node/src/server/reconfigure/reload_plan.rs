@@ -1,46 +1,19 @@
 //! Divides a change of the configuration into what a running node applies and what needs a restart.
 
-use config::{Config, ScriptSource};
+use config::{Config, Reload, ScriptSource};
 
 use crate::context::settings::keys;
 use crate::settings::taken;
 
 /// The running configuration, with those keys of `new` that a reload applies.
 pub(super) fn live_part(running: &Config, new: &Config) -> Config {
-    let mut live = running.clone();
-    live.log.level = new.log.level;
-    live.api.tokens = new.api.tokens.clone();
-
-    let config::Quota { name, report_to, maildirsize, warning, .. } = live.quota;
-    live.quota = config::Quota { name, report_to, maildirsize, warning, ..new.quota.clone() };
-
-    if can_reach_scripts(running, new) {
-        live.sieve.before = new.sieve.before.clone();
-        live.sieve.after = new.sieve.after.clone();
-        live.sieve.default = new.sieve.default.clone();
-        live.sieve.global = new.sieve.global.clone();
-        live.sieve.imap = new.sieve.imap.clone();
-    }
-
-    for member in &mut live.cluster.member.0 {
-        if let Some(entry) = new.cluster.member.iter().find(|entry| entry.id == member.id) {
-            member.peer = entry.peer.clone();
-        }
-    }
-
-    let has_certificates = new.cluster.tls.ca.is_some();
-    if has_certificates {
-        live.cluster.tls = config::ClusterTls { ca_key: live.cluster.tls.ca_key, ..new.cluster.tls.clone() };
-    }
-    for site in &mut live.replication.site.0 {
-        let Some(entry) = new.replication.site.iter().find(|entry| entry.name == site.name) else { continue };
-        site.bandwidth = entry.bandwidth;
-        site.compare_bandwidth = entry.compare_bandwidth;
-        if has_certificates {
-            site.ca = entry.ca.clone();
-        }
-    }
-    live
+    let reaches_scripts = can_reach_scripts(running, new);
+    running.reloaded(new, |reload| match reload {
+        Reload::Restart => false,
+        Reload::Live => true,
+        Reload::WithScripts => reaches_scripts,
+        Reload::WithCertificates => new.cluster.tls.ca.is_some(),
+    })
 }
 
 /// The sandbox and the allowed programs are fixed at the start. The copies of the site's scripts are always in reach.

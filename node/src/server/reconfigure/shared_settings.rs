@@ -3,20 +3,13 @@
 use std::path::Path;
 
 use anyhow::{Result, anyhow};
-use config::{Config, MailFormat};
+use config::{Config, Key, MailFormat};
 use toml::Table;
 
 use crate::roster::InvitedRole;
 use crate::settings::keys::{is_own, overlay, remove, select, set};
 use crate::settings::node_file::NodeFile;
 use crate::settings::scripts::Scripts;
-
-/// What describes one machine, or comes from the roster.
-const OF_THIS_NODE: &str = "node.id node.name node.weight cluster.member cluster.tls.ca cluster.tls.ca_key \
-    cluster.tls.certificate cluster.tls.key listen.peer";
-/// Two sites must not write to the same backups, bucket or search index, and do not share their access tokens.
-const OF_THIS_SITE: &str = "backup mail.objects search.url search.ca api.tokens metrics.token listen.admin_http \
-    replication.site replication.standby_imap cluster.tls.revoked";
 
 pub(crate) struct SharedSettings {
     pub(crate) table: Table,
@@ -43,9 +36,14 @@ impl SharedSettings {
                 set(table, "replication.slot", i64::from(config.replication.slot));
             }
             InvitedRole::Site { name, slot, is_standby } => {
-                let withheld = OF_THIS_SITE.split(' ').filter(|key| remove(table, key).is_some());
-                shared.withheld =
-                    withheld.filter(|key| *key != "listen.admin_http").map(str::to_owned).collect();
+                let of_this_site =
+                    Key::outermost(|key| key.copied.reaches_joining_node() && !key.copied.reaches_new_site());
+                for key in of_this_site {
+                    // `roost join` gives the new site an admin_http of its own.
+                    if remove(table, key).is_some() && key != "listen.admin_http" {
+                        shared.withheld.push(key.to_owned());
+                    }
+                }
 
                 if config.mail.format == MailFormat::Objects {
                     remove(table, "mail.format");
@@ -77,7 +75,7 @@ impl SharedSettings {
             shared.scripts = Some(taken.settings.scripts);
         }
 
-        for key in OF_THIS_NODE.split(' ') {
+        for key in Key::outermost(|key| !key.copied.reaches_joining_node()) {
             remove(&mut shared.table, key);
         }
         set(&mut shared.table, "mail.root", std::path::absolute(&config.mail.root)?.display().to_string());

@@ -54,9 +54,15 @@ pub(super) fn examine_settings(config: &Config, keys: &Arc<KeyFiles>) -> Preflig
     report
 }
 
+/// Runs the checks that need nothing but the configuration itself.
+pub(crate) fn examine_text(file: &NodeFile, config: &Config) -> PreflightReport {
+    let warnings = [file.ignored_keys(), config.warnings()].concat();
+    PreflightReport { warnings, ..PreflightReport::default() }
+}
+
 /// Runs all checks. If the process runs as root, it permanently switches to the user in `node.run_as`.
 pub(crate) fn examine(file: &NodeFile, config: &Config) -> PreflightReport {
-    let mut report = PreflightReport { warnings: config.warnings(), ..PreflightReport::default() };
+    let mut report = examine_text(file, config);
     let fs = DiskFs::new();
     if config.listen.all().next().is_none()
         && config.listen.peer.is_none()

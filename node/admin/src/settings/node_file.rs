@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use config::{Config, ConfigError};
+use config::{Config, ConfigError, Key};
 use nfs_compat::{DiskFs, Fs};
 use toml::Table;
 
@@ -57,6 +57,12 @@ impl NodeFile {
     /// The keys in the file that are not a node's own.
     pub fn site_keys(&self) -> Leaves {
         keys::leaves(&self.table).into_iter().filter(|(key, _)| !keys::is_own(key)).collect()
+    }
+
+    /// A warning for each key in the file that the node's role ignores.
+    pub fn ignored_keys(&self) -> Vec<String> {
+        let names = keys::leaves(&self.table).into_keys();
+        names.filter_map(|name| Key::named(&name).warning_on(self.own.node.role)).collect()
     }
 
     /// `None` if the node keeps its whole configuration in the file.

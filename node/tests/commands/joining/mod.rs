@@ -5,6 +5,7 @@ mod all_sites;
 mod arbiter;
 mod certificates;
 mod differences;
+mod ignored_keys;
 pub(crate) mod machine;
 mod recovery;
 mod settings;

@@ -95,9 +95,7 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminErr
     let read = if args.syntax_only { NodeFile::read(&file) } else { follow_settings::read_file(&file) };
     let loaded = read.and_then(|file| Ok((file.load()?, file)));
     let PreflightReport { errors, warnings, users, locked_out, weak_hashes } = match loaded {
-        Ok((config, _)) if args.syntax_only => {
-            PreflightReport { warnings: config.warnings(), ..PreflightReport::default() }
-        }
+        Ok((config, file)) if args.syntax_only => preflight::examine_text(&file, &config),
         Ok((config, file)) => preflight::examine(&file, &config),
         Err(errors) => PreflightReport { errors, ..PreflightReport::default() },
     };

@@ -125,10 +125,17 @@ impl Sample {
 
     fn on_role(&self, role: &str) -> &'static str {
         let text = edited(&self.with, "node.role", role).to_string();
-        let errors = NodeFile::parse(Path::new(FILE), text).unwrap().load().err().unwrap_or_default();
+        let file = NodeFile::parse(Path::new(FILE), text).unwrap();
+        let errors = file.load().err().unwrap_or_default();
 
         let refusal = format!("an {role} does not use");
-        if errors.iter().any(|error| error.contains(&refusal)) { "refused" } else { "accepted" }
+        if errors.iter().any(|error| error.contains(&refusal)) {
+            "refused"
+        } else if file.ignored_keys().iter().any(|warning| warning.starts_with(&self.key)) {
+            "ignored"
+        } else {
+            "accepted"
+        }
     }
 
     fn reload(&self) -> &'static str {

@@ -1,8 +1,46 @@
 //! Renders the manual's configuration reference in Markdown: a heading and a table for each section.
 
+use crate::key::{Key, OnRole, Properties, Reload, Scope};
 use crate::section::{Field, Section as _, Shown};
 use crate::sections::Config;
-use crate::value::{DictDriver, Driver};
+use crate::value::{DictDriver, Driver, NodeRole};
+
+const LEGEND: &str = "\
+Each key has a scope, the roles that use it, and a way to change it. What the keys of a section have in common stands above their table.
+
+| Scope | The key is in | `roost check` reports a difference |
+|---|---|---|
+| node | Each node's own file | Never |
+| node but equal | Each node's own file | Between the nodes of a site |
+| site or node | [The site's settings](../operate/settings.md), or a node's file if its machine needs another value | Never |
+| site | The site's settings | Between the nodes of a site |
+| all sites | The settings of each site | Between nodes, and between sites |
+
+A site that has never run `roost config apply` has all keys in its nodes' files. So does every edge and arbiter.
+
+The roles are full node, [edge](../setup/edges.md) and arbiter. An edge or an arbiter refuses a key that it does not use, or \
+warns that it has no effect.
+
+| Change | A full node applies a new value |
+|---|---|
+| restart | When it starts |
+| reload | On [reload](../operate/running.md#reloading), and on `roost config apply` |
+| apply | On `roost config apply`. On reload too, unless the node's file names a new script. A new program needs a restart. |
+
+An edge or an arbiter reloads only its members and its certificates.
+";
+
+/// A property of keys, as a column of a section's table.
+struct Column {
+    title: &'static str,
+    text: fn(Properties) -> String,
+}
+
+const COLUMNS: [Column; 3] = [
+    Column { title: "Scope", text: scope },
+    Column { title: "Roles", text: roles },
+    Column { title: "Change", text: change },
+];
 
 /// The body of `docs/reference/configuration.md`.
 pub fn manual_page() -> String {
@@ -11,7 +49,7 @@ pub fn manual_page() -> String {
     let mut out = format!(
         "Every key with its default. `roost config show --defaults` prints the same as TOML. A section in double\n\
          brackets may be repeated. Relative paths start at the directory of the configuration file.\n\n\
-         Sections: {}.\n",
+         Sections: {}.\n\n{LEGEND}",
         links.join(", ")
     );
 
@@ -38,10 +76,7 @@ fn section(out: &mut String, field: &Field, path: &str) {
         _ => {}
     }
 
-    let rows: String = fields.iter().filter_map(row).collect();
-    if !rows.is_empty() {
-        out.push_str(&format!("\n| Key | Default | Meaning |\n|---|---|---|\n{rows}"));
-    }
+    key_table(out, fields, path);
     for inner in fields {
         section(out, inner, &format!("{path}.{}", inner.name));
     }
@@ -55,15 +90,66 @@ fn drivers(out: &mut String, drivers: impl Iterator<Item = (&'static str, &'stat
     }
 }
 
-/// Returns `None` for a nested table, which has its own heading.
-fn row(field: &Field) -> Option<String> {
-    let Shown::Value(value) = &field.shown else { return None };
-    let default = match value {
+/// A property in which the keys agree is stated once. Nested tables have their own headings.
+fn key_table(out: &mut String, fields: &[Field], path: &str) {
+    let properties = |field: &Field| Key::named(&format!("{path}.{}", field.name)).properties;
+    let values: Vec<&Field> = fields.iter().filter(|field| matches!(field.shown, Shown::Value(_))).collect();
+    let Some(first) = values.first() else { return };
+
+    let mut common = Vec::new();
+    let mut columns = Vec::new();
+    for column in &COLUMNS {
+        let text = (column.text)(properties(first));
+        if values.iter().all(|field| (column.text)(properties(field)) == text) {
+            common.push(format!("{}: {text}.", column.title));
+        } else {
+            columns.push(column);
+        }
+    }
+    if !common.is_empty() {
+        out.push_str(&format!("\n{}\n", common.join(" ")));
+    }
+
+    let titles: String = columns.iter().map(|column| format!(" {} |", column.title)).collect();
+    out.push_str(&format!("\n| Key | Default | Meaning |{titles}\n|{}\n", "---|".repeat(3 + columns.len())));
+    for field in values {
+        let cell = |column: &&Column| format!(" {} |", (column.text)(properties(field)));
+        let cells: String = columns.iter().map(cell).collect();
+        out.push_str(&format!("| `{}` | {} | {} |{cells}\n", field.name, default(field), prose(field.doc)));
+    }
+}
+
+fn default(field: &Field) -> String {
+    match &field.shown {
         _ if field.is_required => "required".to_owned(),
-        Some(value) => format!("`{value}`"),
-        None => "unset".to_owned(),
+        Shown::Value(Some(value)) => format!("`{value}`"),
+        Shown::Value(None) | Shown::Table(_) | Shown::Tables { .. } => "unset".to_owned(),
+    }
+}
+
+fn scope(key: Properties) -> String {
+    let text = match key.scope {
+        Scope::Node => "node",
+        Scope::NodeButEqual => "node but equal",
+        Scope::SiteOrNode => "site or node",
+        Scope::Site => "site",
+        Scope::AllSites => "all sites",
     };
-    Some(format!("| `{}` | {default} | {} |\n", field.name, prose(field.doc)))
+    text.to_owned()
+}
+
+fn roles(key: Properties) -> String {
+    let using = NodeRole::ALL.iter().filter(|(_, role)| key.on_role(*role) == OnRole::Used);
+    using.map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
+}
+
+fn change(key: Properties) -> String {
+    let text = match key.reload {
+        Reload::Restart => "restart",
+        Reload::Live | Reload::WithCertificates => "reload",
+        Reload::WithScripts => "apply",
+    };
+    text.to_owned()
 }
 
 /// Joins the lines of a doc comment, and escapes what Markdown would interpret outside code spans.
@@ -91,6 +177,18 @@ mod tests {
         assert_eq!(page.matches("\n| `pass_filter` | unset | ").count(), 1, "{page}");
         assert!(page.contains("\n| `pam` | `service` |\n"), "{page}");
         assert!(page.contains("\n| `driver` | required | "), "{page}");
+    }
+
+    #[test]
+    fn a_property_has_a_column_only_where_the_keys_differ_in_it() {
+        let page = manual_page();
+        let log = page.split("\n## ").find(|section| section.starts_with("`[log]`")).unwrap();
+        assert!(log.contains("\n| Key | Default | Meaning | Scope | Roles | Change |\n"), "{log}");
+        assert!(log.contains(" | site or node | full, edge, arbiter | reload |\n"), "{log}");
+
+        let lua = page.split("\n## ").find(|section| section.starts_with("`[lua]`")).unwrap();
+        let head = "\nScope: site. Roles: full. Change: restart.\n\n| Key | Default | Meaning |\n";
+        assert!(lua.contains(head), "{lua}");
     }
 
     #[test]

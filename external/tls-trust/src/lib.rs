@@ -1,7 +1,9 @@
-//! Decides which certificates of outside services are trusted: databases, directories, buckets and web services.
+//! Decides which certificates of outside services are trusted: databases, directories, buckets, web services, and the
+//! servers that mail is migrated from.
 //!
 //! rustls follows the rules of the public web. Private servers often have certificates that only OpenSSL's clients
-//! accept, so [`private`] has wider rules for a CA file that the operator names.
+//! accept, so [`private`] has wider rules for a CA file that the operator names. [`pinning_client`] has another exception
+//! in their place.
 
 mod private;
 mod verifier;
@@ -12,6 +14,8 @@ use rustls::client::WantsClientCert;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ConfigBuilder};
+
+use verifier::Verifier;
 
 /// What a server's certificate must prove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +53,19 @@ impl Authorities {
     }
 
     pub fn client(self, check: Check) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-        let verifier = verifier::Verifier::new(self, check);
-        ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+        client_with(Verifier::with_private_rules(self, check))
     }
+}
+
+/// A client that keeps to the rules of the public web, but also accepts each of `trusted` itself, whatever its names and
+/// dates. Old mail servers often have such a self-signed certificate.
+pub fn pinning_client(
+    trusted: Vec<CertificateDer<'static>>,
+    check: Check,
+) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    client_with(Verifier::with_pins(trusted, check))
+}
+
+fn client_with(verifier: Verifier) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
 }

@@ -1,11 +1,11 @@
-//! Verifies a server by the rules of the public web, and then by those for [private](crate::private) certificates.
+//! Verifies a server by the rules of the public web, and then by one [`Exception`] to them.
 //!
 //! Invariants:
 //! - The server always proves that it has the key of its certificate.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
@@ -16,22 +16,43 @@ use crate::{Authorities, Check};
 #[derive(Debug)]
 pub(crate) struct Verifier {
     roots: RootCertStore,
-    private: PrivateAuthorities,
+    exception: Exception,
     check: Check,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Verifier {
-    pub(crate) fn new(authorities: Authorities, check: Check) -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities.certificates().cloned());
+/// Which certificates count although the public web refuses them.
+#[derive(Debug)]
+enum Exception {
+    /// Those that the rules for [private](crate::private) certificates allow.
+    Private(PrivateAuthorities),
+    /// Exactly these, whatever their names and dates. Version 1 is still refused.
+    Pinned(Vec<CertificateDer<'static>>),
+}
 
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+fn algorithms() -> WebPkiSupportedAlgorithms {
+    crypto::ring::default_provider().signature_verification_algorithms
+}
+
+fn roots<'a>(certificates: impl IntoIterator<Item = &'a CertificateDer<'static>>) -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates.into_iter().cloned());
+    roots
+}
+
+impl Verifier {
+    pub(crate) fn with_private_rules(authorities: Authorities, check: Check) -> Self {
+        let roots = roots(authorities.certificates());
+        let private = PrivateAuthorities::new(authorities.private, algorithms().all);
+        Self { roots, exception: Exception::Private(private), check, algorithms: algorithms() }
+    }
+
+    pub(crate) fn with_pins(trusted: Vec<CertificateDer<'static>>, check: Check) -> Self {
         Self {
-            roots,
-            private: PrivateAuthorities::new(authorities.private, algorithms.all),
+            roots: roots(&trusted),
+            exception: Exception::Pinned(trusted),
             check,
-            algorithms,
+            algorithms: algorithms(),
         }
     }
 
@@ -60,23 +81,30 @@ impl ServerCertVerifier for Verifier {
         if self.check != Check::Nothing
             && let Err(refusal) = self.verify_public(certificate, chain, host, now)
         {
-            if !self.private.vouch_for(certificate, chain, now)? {
-                return Err(refusal);
-            }
-            if self.check == Check::IssuerAndName && !names_host(certificate, host)? {
-                return Err(CertificateError::NotValidForName.into());
+            match &self.exception {
+                Exception::Private(private) if private.vouch_for(certificate, chain, now)? => {
+                    if self.check == Check::IssuerAndName && !names_host(certificate, host)? {
+                        return Err(CertificateError::NotValidForName.into());
+                    }
+                }
+                Exception::Pinned(pinned) if pinned.contains(certificate) => {}
+                Exception::Private(_) | Exception::Pinned(_) => return Err(refusal),
             }
         }
         Ok(ServerCertVerified::assertion())
     }
 
-    /// rustls's own function cannot read the key of a version 1 certificate.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if let Exception::Pinned(_) = self.exception {
+            return crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms);
+        }
+
+        // rustls's own function cannot read the key of a version 1 certificate.
         let parsed = parse(certificate)?;
         let key = parsed.public_key().raw.into();
         let mut offered = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
@@ -93,6 +121,10 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if let Exception::Pinned(_) = self.exception {
+            return crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms);
+        }
+
         let parsed = parse(certificate)?;
         verify_tls13_signature_with_raw_key(
             message,

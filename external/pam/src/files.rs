@@ -15,8 +15,9 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
-use crate::channel::{self, Channel};
-use crate::{REQUEST_BYTES_MAX, helper};
+use helper_process::Helper;
+
+use crate::{REQUEST_BYTES_MAX, channel, helper};
 
 pub(crate) const ROLE: &str = "files";
 
@@ -27,7 +28,7 @@ const LIST: u8 = b'l';
 static READER: OnceLock<FileReader> = OnceLock::new();
 
 /// The node's side of the helper. Its methods block.
-pub struct FileReader(Channel);
+pub struct FileReader(Helper);
 
 /// Changes when a file is written or replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +42,7 @@ pub struct FileStamp {
 pub fn start(uid: u32, gid: u32, paths: &[PathBuf]) -> io::Result<()> {
     let mut command = helper(ROLE, &[]);
     command.args(paths).uid(uid).gid(gid).current_dir("/").env_clear();
-    READER.set(FileReader(Channel::open(command)?)).map_err(|_| io::Error::other("it is already running"))
+    READER.set(FileReader(Helper::start(command)?)).map_err(|_| io::Error::other("it is already running"))
 }
 
 /// `None` unless [`start`] was called.
@@ -74,7 +75,7 @@ impl FileReader {
 
     /// A reply is an error number and the length of the data, so one that was cut off is never taken for a whole file.
     fn ask(&self, operation: u8, path: &Path) -> io::Result<Vec<u8>> {
-        let reply = self.0.ask_bytes(&[&[operation], path.as_os_str().as_bytes()].concat())?;
+        let reply = channel::ask_bytes(&self.0, &[&[operation], path.as_os_str().as_bytes()].concat())?;
         let parts = reply.split_first().and_then(|(code, rest)| Some((*code, rest.split_first_chunk()?)));
         match parts {
             Some((0, (length, data))) if usize::from_le_bytes(*length) == data.len() => Ok(data.to_vec()),

@@ -15,23 +15,22 @@ pub mod users;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-use channel::Channel;
+use helper_process::Helper;
 
 /// If this is the program's first argument, it must pass the others to [`run_helper`].
 pub const HELPER_ARGUMENT: &str = "pam-helper";
 const TIMEOUT_S: u32 = 8;
 const REQUEST_BYTES_MAX: u64 = 16 << 10;
 
-static SUPERVISOR: OnceLock<Channel> = OnceLock::new();
+static SUPERVISOR: OnceLock<Helper> = OnceLock::new();
 
 /// Starts the supervisor for these PAM services. Call it once, before dropping root.
 pub fn start(services: &[String]) -> io::Result<()> {
-    let channel = Channel::open(helper("supervisor", services))?;
-    SUPERVISOR.set(channel).map_err(|_| io::Error::other("the PAM helper is already running"))
+    let supervisor = Helper::start(helper("supervisor", services))?;
+    SUPERVISOR.set(supervisor).map_err(|_| io::Error::other("the PAM helper is already running"))
 }
 
 /// Whether PAM accepts the password and the account. An error means that it could not decide. Blocking.
@@ -40,7 +39,7 @@ pub fn check(service: &str, user: &str, password: &str, remote: &str) -> io::Res
         return Ok(false);
     }
     let supervisor = SUPERVISOR.get().ok_or_else(|| io::Error::other("the PAM helper is not running"))?;
-    let reply = supervisor.ask(&[service, user, password, remote].join("\0"))?;
+    let reply = channel::ask(supervisor, &[service, user, password, remote].join("\0"))?;
     reply.parse().map_err(|_| io::Error::other(format!("the PAM helper gave no verdict. {reply}")))
 }
 
@@ -58,9 +57,8 @@ pub fn run_helper(arguments: &[String]) -> io::Result<()> {
 }
 
 fn helper(role: &str, services: &[String]) -> Command {
-    // This path still works after an upgrade has replaced the binary.
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("roost").args([HELPER_ARGUMENT, role]).args(services);
+    let mut command = helper_process::command(HELPER_ARGUMENT);
+    command.arg(role).args(services);
     command
 }
 

@@ -7,15 +7,15 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
 
+use helper_process::Helper;
 use nix::unistd::User;
 
-use crate::channel::Channel;
-use crate::{REQUEST_BYTES_MAX, helper};
+use crate::{REQUEST_BYTES_MAX, channel, helper};
 
 pub(crate) const ROLE: &str = "users";
 const UNKNOWN: &str = "unknown";
 
-static HELPER: OnceLock<Channel> = OnceLock::new();
+static HELPER: OnceLock<Helper> = OnceLock::new();
 
 pub struct SystemUser {
     pub uid: u32,
@@ -26,14 +26,14 @@ pub struct SystemUser {
 
 /// Call this once, after dropping root and before entering the sandbox.
 pub fn start_helper() -> io::Result<()> {
-    HELPER.set(Channel::open(helper(ROLE, &[]))?).map_err(|_| io::Error::other("it is already running"))
+    HELPER.set(Helper::start(helper(ROLE, &[]))?).map_err(|_| io::Error::other("it is already running"))
 }
 
 /// Blocking.
 pub fn find(name: &str) -> io::Result<Option<SystemUser>> {
     let Some(helper) = HELPER.get() else { return find_here(name) };
 
-    let reply = helper.ask(name)?;
+    let reply = channel::ask(helper, name)?;
     match reply.split('\0').collect::<Vec<_>>()[..] {
         [UNKNOWN] => Ok(None),
         [uid, gid, password, home] => Ok(Some(SystemUser {

@@ -15,7 +15,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::channel::Channel;
+use helper_process::Helper;
+
 use crate::{TIMEOUT_S, helper};
 
 pub(crate) const SUPERVISOR_ROLE: &str = "kerberos";
@@ -25,7 +26,7 @@ pub(crate) const WORKER_ROLE: &str = "kerberos-worker";
 const ACCEPTORS_MAX: usize = 256;
 const FRAME_BYTES_MAX: u32 = 32 << 20;
 
-static SUPERVISOR: OnceLock<Channel> = OnceLock::new();
+static SUPERVISOR: OnceLock<Helper> = OnceLock::new();
 static ACCEPTORS: AtomicUsize = AtomicUsize::new(0);
 
 /// The first octet of a request to a worker.
@@ -78,8 +79,8 @@ pub struct Principals {
 
 /// Lets a node that cannot execute files start workers. Call it after dropping root and before the sandbox.
 pub fn start_supervisor() -> io::Result<()> {
-    let channel = Channel::open(helper(SUPERVISOR_ROLE, &[]))?;
-    SUPERVISOR.set(channel).map_err(|_| io::Error::other("it is already running"))
+    let supervisor = Helper::start(helper(SUPERVISOR_ROLE, &[]))?;
+    SUPERVISOR.set(supervisor).map_err(|_| io::Error::other("it is already running"))
 }
 
 pub(crate) fn start_worker(connection: UnixStream) -> io::Result<()> {

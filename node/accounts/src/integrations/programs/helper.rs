@@ -7,16 +7,13 @@
 //! - It runs as the node's user, and exits when the node does.
 
 use std::io::{self, BufRead};
-use std::os::fd::{AsFd, OwnedFd};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
-use std::os::unix::process::{CommandExt, parent_id};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, bail, ensure};
 use config::Config;
+use helper_process::Helper;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
@@ -26,8 +23,7 @@ use super::{FinishedProgram, Program, ProgramEnd, ProgramRun};
 /// If this is the program's first argument, it must call [`main`].
 pub const ARGUMENT: &str = "program-helper";
 
-/// The node keeps the socket open, so that no other process can take its address.
-static HELPER: OnceLock<(UnixListener, Child)> = OnceLock::new();
+static HELPER: OnceLock<Helper> = OnceLock::new();
 
 #[derive(Serialize, Deserialize)]
 struct AllowedPrograms {
@@ -88,20 +84,9 @@ pub fn start(Config { sieve, quota, auth, search, .. }: &Config) -> Result<()> {
         return Ok(());
     }
 
-    let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(format!(
-        "roost-programs-{:x}",
-        rand::random::<u128>()
-    ))?)?;
-    let mut child = Command::new("/proc/self/exe")
-        .arg0("roost")
-        .arg(ARGUMENT)
-        .stdin(Stdio::piped())
-        .stdout(OwnedFd::from(listener.try_clone()?))
-        .process_group(0)
-        .spawn()?;
-
-    io::Write::write_all(child.stdin.as_mut().context("it has no pipe")?, &json_line(&allowed)?)?;
-    HELPER.set((listener, child)).ok().context("it is already running")
+    let mut helper = Helper::start(helper_process::command(ARGUMENT))?;
+    helper.write_input(&json_line(&allowed)?)?;
+    HELPER.set(helper).ok().context("it is already running")
 }
 
 fn json_line(value: &impl Serialize) -> Result<Vec<u8>> {
@@ -110,12 +95,9 @@ fn json_line(value: &impl Serialize) -> Result<Vec<u8>> {
 
 /// Runs a program through the helper, or directly if there is none.
 pub(super) async fn run(run: &ProgramRun, input: &[u8]) -> Result<FinishedProgram> {
-    let Some((listener, _)) = HELPER.get() else { return run.execute(input).await };
+    let Some(helper) = HELPER.get() else { return run.execute(input).await };
     let exchange = async {
-        let address = listener.local_addr()?;
-        let stream = tokio::task::spawn_blocking(move || UnixStream::connect_addr(&address)).await??;
-        stream.set_nonblocking(true)?;
-        let mut stream = BufReader::new(tokio::net::UnixStream::from_std(stream)?);
+        let mut stream = into_channel(tokio::task::spawn_blocking(|| helper.connect()).await??)?;
 
         send(&mut stream, run, input).await?;
         match receive::<Result<ProgramEnd, String>>(&mut stream).await? {
@@ -131,6 +113,11 @@ pub(super) async fn run(run: &ProgramRun, input: &[u8]) -> Result<FinishedProgra
 
 type Channel = BufReader<tokio::net::UnixStream>;
 
+fn into_channel(stream: UnixStream) -> io::Result<Channel> {
+    stream.set_nonblocking(true)?;
+    tokio::net::UnixStream::from_std(stream).map(BufReader::new)
+}
+
 async fn send(stream: &mut Channel, head: &impl Serialize, body: &[u8]) -> Result<()> {
     stream.write_all(&json_line(&(head, body.len()))?).await?;
     Ok(stream.write_all(body).await?)
@@ -145,32 +132,23 @@ async fn receive<T: serde::de::DeserializeOwned>(stream: &mut Channel) -> Result
     Ok((head, body))
 }
 
-/// Standard output is the listening socket. Standard input has the allowed programs, and closes when the node exits.
+/// The first line of standard input has the allowed programs.
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> io::Result<()> {
     let allowed: Arc<AllowedPrograms> =
         serde_json::from_str(&io::stdin().lock().lines().next().transpose()?.unwrap_or_default())?;
-    let listener = UnixListener::from(io::stdout().as_fd().try_clone_to_owned()?);
-    listener.set_nonblocking(true)?;
-    let listener = tokio::net::UnixListener::from_std(listener)?;
 
-    tokio::spawn(async move {
-        loop {
-            match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(serve(BufReader::new(stream), Arc::clone(&allowed)))),
-                Err(_) => tokio::time::sleep(std::time::Duration::from_secs(1)).await,
-            }
-        }
-    });
-
-    tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await.map(drop)
+    // One thread is enough, because each connection gets a task of its own.
+    let runtime = tokio::runtime::Handle::current();
+    let start_task = move |stream| {
+        runtime.spawn(answer(stream, Arc::clone(&allowed)));
+        Ok(())
+    };
+    tokio::task::spawn_blocking(|| helper_process::serve(1, start_task)).await?
 }
 
-async fn serve(mut stream: Channel, allowed: Arc<AllowedPrograms>) -> Result<()> {
-    ensure!(
-        stream.get_ref().peer_cred()?.pid() == Some(parent_id().cast_signed()),
-        "the client is not the node"
-    );
+async fn answer(stream: UnixStream, allowed: Arc<AllowedPrograms>) -> Result<()> {
+    let mut stream = into_channel(stream)?;
     let (run, input) = receive::<ProgramRun>(&mut stream).await?;
     ensure!(allowed.contains(&run.program), "the program is not configured");
     match run.execute(&input).await {

@@ -8,6 +8,7 @@
 //! - Every command exits with one of the codes in [`exit`]. Errors go to standard error.
 //! - With `--json`, standard output is one JSON value or empty.
 
+mod child_node;
 mod client;
 pub(crate) mod commands;
 pub mod demo;

@@ -1,25 +1,24 @@
 //! Starts, watches and stops one demo node as a child process.
 
-use std::process::Stdio;
+use std::io;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::process::{Child, ChildStdin, Command};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::layout::NodeLayout;
 use super::mail::connect;
 use crate::admin::{AdminError, ErrorKind};
-use crate::cli::exit::eprint_line;
+use crate::cli::child_node::{self, ChildNode};
+use crate::process::Audience;
 
 /// Startup fails if the node is not ready within this time.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Enough time for a node with a quorum to stop. A node without one would keep waiting and is killed, which
-/// is safe because committed data is on disk.
+/// Enough time for a node with a quorum to stop. A node without one would keep waiting and is killed.
 const STOPPED_WITHIN: Duration = Duration::from_secs(3);
 /// Number of log lines shown when a node fails.
 const LOG_LINES: usize = 20;
@@ -45,29 +44,22 @@ pub(super) struct Addresses {
 }
 
 pub(super) struct Node {
-    child: Child,
-    /// The node stops when this pipe closes, which happens however the demo exits. It is kept outside `child`
-    /// because waiting for a child closes its standard input.
-    _lifeline: Option<ChildStdin>,
-    log: std::path::PathBuf,
+    child: ChildNode,
     pub(super) addresses: Addresses,
 }
 
 impl Node {
     pub(super) fn start(layout: &NodeLayout) -> Result<Self, AdminError> {
-        let log = log_file(&layout.log)?;
-        let mut child = Command::new(std::env::current_exe()?)
-            .args(["serve", "--until-stdin-ends", "--config"])
-            .arg(&layout.config)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .kill_on_drop(true)
-            .spawn()?;
+        let log = child_node::create_log(&layout.log).map_err(|error| {
+            AdminError::new(ErrorKind::CannotCreate, format!("{}: {error}", layout.log.display()))
+        })?;
+        let roost = Command::new(std::env::current_exe()?);
+        let child = ChildNode::start(roost, &layout.config, &Audience::Everybody, log)?;
+
         let addresses = Addresses {
             site: layout.site,
             id: layout.id,
-            pid: child.id().unwrap_or(0),
+            pid: child.pid(),
             config: layout.config.display().to_string(),
             imap: layout.imap.to_string(),
             imaps: layout.imaps.to_string(),
@@ -77,7 +69,7 @@ impl Node {
             admin_http: layout.admin_http.to_string(),
             peer: layout.peer.iter().map(ToString::to_string).collect(),
         };
-        Ok(Self { _lifeline: child.stdin.take(), child, log: layout.log.clone(), addresses })
+        Ok(Self { child, addresses })
     }
 
     pub(super) async fn wait_until_ready(&mut self) -> Result<(), AdminError> {
@@ -87,64 +79,46 @@ impl Node {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let Addresses { site, id, .. } = self.addresses;
-        let late = format!("node {site}{id} is not ready after {READY_WITHIN:?}");
-        let late = AdminError::new(ErrorKind::Software, late);
-        tokio::select! {
-            ready = tokio::time::timeout(READY_WITHIN, ready) => ready.map_err(|_| self.with_log(&late)),
-            how = Self::wait(&mut self.child) => Err(self.with_log(&self.exit_failure(&how))),
-        }
+
+        let ready = tokio::select! {
+            ready = tokio::time::timeout(READY_WITHIN, ready) => ready,
+            failure = self.ended() => return Err(failure),
+        };
+        ready.map_err(|_| self.failure(&format!("is not ready after {READY_WITHIN:?}")))
     }
 
     /// Waits for the node to exit unexpectedly, and returns an error with the end of its log.
     pub(super) async fn ended(&mut self) -> AdminError {
-        let how = Self::wait(&mut self.child).await;
-        self.with_log(&self.exit_failure(&how))
-    }
-
-    fn exit_failure(&self, how: &str) -> AdminError {
-        let Addresses { site, id, .. } = self.addresses;
-        AdminError::new(ErrorKind::Software, format!("node {site}{id} ended: {how}"))
-    }
-
-    async fn wait(child: &mut Child) -> String {
-        match child.wait().await {
+        let how = match self.wait_for_exit().await {
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),
+        };
+        self.failure(&format!("ended: {how}"))
+    }
+
+    async fn wait_for_exit(&mut self) -> io::Result<ExitStatus> {
+        let mut exits = signal(SignalKind::child())?;
+        loop {
+            if let Some(status) = self.child.exit_status()? {
+                return Ok(status);
+            }
+            exits.recv().await;
         }
     }
 
-    fn log(&self) -> String {
-        use nfs_compat::Fs as _;
-        let log = nfs_compat::DiskFs::new().read(&self.log, 1 << 20).unwrap_or_default();
-        String::from_utf8_lossy(&log).into_owned()
-    }
-
-    fn with_log(&self, failure: &AdminError) -> AdminError {
-        let log = self.log();
+    fn failure(&self, what: &str) -> AdminError {
+        let log = self.child.log().unwrap_or_default();
         let lines: Vec<_> = log.lines().collect();
         let tail = lines.get(lines.len().saturating_sub(LOG_LINES)..).unwrap_or_default().join("\n");
-        AdminError::new(failure.kind, format!("{failure}; its log ends with:\n{tail}"))
+
+        let Addresses { site, id, .. } = self.addresses;
+        AdminError::new(ErrorKind::Software, format!("node {site}{id} {what}; its log ends with:\n{tail}"))
     }
 
-    /// Sends SIGTERM, and kills the node if it does not exit in time.
-    pub(super) async fn stop(mut self) {
-        if let Some(pid) = self.child.id().and_then(|pid| i32::try_from(pid).ok()) {
-            // The node may have exited already.
-            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
-        }
-        if tokio::time::timeout(STOPPED_WITHIN, self.child.wait()).await.is_err()
-            && let Err(error) = self.child.kill().await
-        {
-            eprint_line(format_args!("roost: cannot stop process {}: {error}", self.addresses.pid));
-        }
+    pub(super) async fn stop(self) {
+        // The demo's MTA runs on this thread, and the node may still send through it.
+        let _ = tokio::task::spawn_blocking(|| self.child.stop_within(STOPPED_WITHIN)).await;
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "a child process's log is not mail storage")]
-fn log_file(path: &std::path::Path) -> Result<std::fs::File, AdminError> {
-    let cannot = |error| AdminError::new(ErrorKind::CannotCreate, format!("{}: {error}", path.display()));
-    std::fs::OpenOptions::new().create(true).write(true).truncate(true).open(path).map_err(cannot)
 }
 
 /// Whether `/readyz` returns 200.

@@ -2,10 +2,9 @@
 //!
 //! The mail is restored by a node that this command starts without listeners for clients, and stops again.
 
-use std::io::{Read as _, Seek as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,17 +22,17 @@ use super::misconfigured;
 use crate::admin::health::CheckSite;
 use crate::admin::{AdminError, ErrorKind, wire};
 use crate::cli::Globals;
+use crate::cli::child_node::ChildNode;
 use crate::cli::client::{self, CommandInput};
 use crate::cli::exit::{Exit, print_line};
 use crate::context::verdict::SiteHealth;
 use crate::frontend::key_files::KeyFiles;
+use crate::process::Audience;
 use crate::server::options;
 use crate::settings::keys::{overlay, set};
 use crate::settings::saved::SavedSettings;
 use crate::settings::scripts::Scripts;
-use crate::time;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Args)]
@@ -189,44 +188,37 @@ fn check_secrets(config: &Config, file: &Path, scripts: &Scripts) -> Result<(), 
 }
 
 fn restore(config: &Config, file: &Path, as_json: bool, output: &mut Vec<u8>) -> Result<Exit, AdminError> {
-    let mut log = tempfile::tempfile()?;
-    let mut node = Command::new(std::env::current_exe()?)
-        .args(["serve", "--until-stdin-ends", "--without-clients", "--config"])
-        .arg(file)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(log.try_clone()?)
-        .spawn()?;
+    let roost = Command::new(std::env::current_exe()?);
+    let mut node = ChildNode::start(roost, file, &Audience::Operator, tempfile::tempfile()?)?;
 
     let socket = &config.node.admin_socket;
     let words = as_json.then_some("--json").into_iter().chain(["restore", "--all"]).map(str::to_owned);
     let restored = wait_until_ready(&mut node, socket)
         .and_then(|()| client::send(socket, words.collect(), CommandInput::Empty, output));
 
-    // This closes the node's standard input first.
-    if node.wait()?.success() {
+    if node.stop()?.success() {
         return restored;
     }
-    let mut text = String::new();
-    log.rewind()?;
-    log.read_to_string(&mut text)?;
-    let last = text.rsplit_once("ERROR").map_or(text.as_str(), |(_, error)| error);
+    let log = node.log()?;
+    let last = log.rsplit_once("ERROR").map_or(log.as_str(), |(_, error)| error);
     Err(misconfigured(format!("the node has failed: {}", last.trim())))
 }
 
-fn wait_until_ready(node: &mut Child, socket: &Path) -> Result<(), AdminError> {
-    let until = time::now() + READY_WITHIN;
-    loop {
-        let why = match client::ask::<SiteHealth>(socket, wire::for_site(&CheckSite)) {
-            Ok(health) if health.nodes.iter().any(|node| node.can_store) => return Ok(()),
+fn wait_until_ready(node: &mut ChildNode, socket: &Path) -> Result<(), AdminError> {
+    let mut why = String::new();
+    let can_store = || {
+        why = match client::ask::<SiteHealth>(socket, wire::for_site(&CheckSite)) {
+            Ok(health) if health.nodes.iter().any(|node| node.can_store) => return Ok(true),
             Ok(health) => health.verdict.reason,
             Err(error) => error.message,
         };
-        if node.try_wait()?.is_some() || time::now() > until {
-            return Err(AdminError::try_again(format!("the node is not ready: {why}")));
-        }
-        std::thread::sleep(POLL_INTERVAL);
+        Ok(false)
+    };
+
+    if node.wait_until(READY_WITHIN, can_store)? {
+        return Ok(());
     }
+    Err(AdminError::try_again(format!("the node is not ready: {why}")))
 }
 
 fn report(config: &Config, file: &Path, restore_output: &[u8], as_json: bool) {

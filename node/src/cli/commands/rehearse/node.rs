@@ -1,29 +1,29 @@
 //! A real node for a rehearsal: the same program, uid and sandbox, with the stores on overlays.
-#![expect(clippy::disallowed_methods, reason = "the node's log is a file of the rehearsal's own")]
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use super::overlay::{Elsewhere, Overlays};
 use super::view::{self, AccountView};
 use crate::admin::login::{CheckLogin, FoundUsers, LoginProspect, LookUpUsers};
 use crate::admin::{AdminError, ErrorKind, wire};
+use crate::cli::child_node::{self, ChildNode};
 use crate::cli::client::{self, CommandInput};
 use crate::cli::exit::Exit;
+use crate::process::Audience;
 use crate::server::rehearsal::Scratch;
-use crate::time;
 
 const START_WAIT: Duration = Duration::from_secs(60);
 const DELIVERY_WAIT: Duration = Duration::from_secs(120);
-pub(super) const POLL: Duration = Duration::from_millis(50);
 const MESSAGE: &str =
     "From: <>\r\nAuto-Submitted: auto-generated\r\nSubject: Rehearsal\r\n\r\nThis is not stored.\r\n";
 
+/// Dropping it kills the node, because nothing that it has written is to be kept.
 pub(super) struct RehearsalNode {
-    process: Child,
+    child: ChildNode,
     config_file: PathBuf,
     scratch: Scratch,
 }
@@ -54,28 +54,18 @@ impl RehearsalNode {
             elsewhere: Elsewhere::Read,
             hidden: Some(site_files),
         };
-        let mut command = overlays.command(&std::env::current_exe()?)?;
-        command
-            .args(["serve", "--until-stdin-ends", "--rehearsal"])
-            .arg(scratch.path())
-            .arg("--config")
-            .arg(config_file);
-        command.env_remove("NOTIFY_SOCKET").stdin(Stdio::piped()).stdout(Stdio::null());
+        let mut roost = overlays.command(&std::env::current_exe()?)?;
+        roost.env_remove("NOTIFY_SOCKET");
 
-        let process = command.stderr(std::fs::File::create(scratch.path().join("log"))?).spawn()?;
-        let mut node = Self { process, config_file: config_file.to_owned(), scratch: scratch.clone() };
+        let log = child_node::create_log(&scratch.path().join("log"))?;
+        let child = ChildNode::start(roost, config_file, &Audience::Rehearsal(scratch.clone()), log)?;
+        let mut node = Self { child, config_file: config_file.to_owned(), scratch: scratch.clone() };
 
-        let until = time::now() + START_WAIT;
-        while !node.doveadm(&["service", "status"])?.status.success() {
-            if node.process.try_wait()?.is_some() || time::now() > until {
-                return Ok(Err(node
-                    .log()
-                    .pop()
-                    .map_or_else(|| "it gives no reason".to_owned(), |line| line.message)));
-            }
-            std::thread::sleep(POLL);
+        let mut status = node.doveadm(&["service", "status"])?;
+        if node.child.wait_until(START_WAIT, || Ok(status.output()?.status.success()))? {
+            return Ok(Ok(node));
         }
-        Ok(Ok(node))
+        Ok(Err(node.log().pop().map_or_else(|| "it gives no reason".to_owned(), |line| line.message)))
     }
 
     /// Empty if the databases cannot list their users.
@@ -110,7 +100,7 @@ impl RehearsalNode {
     }
 
     pub(super) fn ask(&self, command: [&str; 2], user: &str, operands: &[&str]) -> io::Result<Output> {
-        self.doveadm(&[&["-f", "json"][..], &command, &["-u", user], operands].concat())
+        self.doveadm(&[&["-f", "json"][..], &command, &["-u", user], operands].concat())?.output()
     }
 
     pub(super) fn script(&self, user: &str, name: &str) -> Result<Vec<u8>, AdminError> {
@@ -174,12 +164,13 @@ impl RehearsalNode {
     }
 
     pub(super) fn log(&self) -> Vec<LogLine> {
-        let text = std::fs::read(self.scratch.path().join("log")).unwrap_or_default();
-        String::from_utf8_lossy(&text).lines().map(LogLine::parse).collect()
+        self.child.log().unwrap_or_default().lines().map(LogLine::parse).collect()
     }
 
-    fn doveadm(&self, arguments: &[&str]) -> io::Result<Output> {
-        self.roost("doveadm")?.args(arguments).stdin(Stdio::null()).output()
+    fn doveadm(&self, arguments: &[&str]) -> io::Result<Command> {
+        let mut command = self.roost("doveadm")?;
+        command.args(arguments).stdin(Stdio::null());
+        Ok(command)
     }
 
     fn roost(&self, name: &str) -> io::Result<Command> {
@@ -191,13 +182,6 @@ impl RehearsalNode {
             .arg(self.scratch.admin_socket())
             .arg(name);
         Ok(command)
-    }
-}
-
-/// Nothing that the node has written is to be kept.
-impl Drop for RehearsalNode {
-    fn drop(&mut self) {
-        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 }
 

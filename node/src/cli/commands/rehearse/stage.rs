@@ -10,7 +10,7 @@ use store::paths::Home;
 
 use super::compare::Views;
 use super::dovecot::{Dovecot, DovecotUser};
-use super::node::{Delivery, POLL, RehearsalNode};
+use super::node::{Delivery, RehearsalNode};
 use super::view::{self, AccountView};
 use crate::admin::{AdminError, ErrorKind};
 use crate::frontend::protocols;
@@ -19,6 +19,7 @@ use crate::time;
 
 /// How long the subscriptions of a user who has shared mailboxes may take to reach the others.
 const SUBSCRIPTIONS_WAIT: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(50);
 const TAKEN_OVER: &str = "logins and mail would be deferred until `roost adopt -A`, because Dovecot has served the \
                           store since Roost did";
 

@@ -6,6 +6,8 @@ use model::rights::{Rights, RightsUpdate};
 pub const IDENTIFIERS_MAX: usize = 1000;
 /// Maximum length of one identifier.
 pub const IDENTIFIER_BYTES_MAX: usize = 256;
+/// The field `fault` of the warning that an adopted ACL restricted the mailbox's owner. `roost rehearse` looks for it.
+pub const OWNER_RESTRICTED: &str = "owner_restricted";
 
 /// A change to one identifier's rights.
 #[derive(Clone, Debug, PartialEq, Eq)]

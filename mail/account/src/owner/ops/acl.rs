@@ -14,7 +14,7 @@ use model::rights::{AccessList, Rights};
 use model::{MailboxId, MailboxName, Op, Stamp};
 use store::dovecot::LegacyAcl;
 
-use crate::api::acl::{Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX};
+use crate::api::acl::{Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX, OWNER_RESTRICTED};
 use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
@@ -88,7 +88,12 @@ impl Owner {
 
         if former.restricts_owner() {
             let mailbox = self.display_name(mailbox);
-            tracing::warn!(user = self.setup.user, %mailbox, "dovecot-acl restricts the owner, who now has all rights");
+            tracing::warn!(
+                user = self.setup.user,
+                %mailbox,
+                fault = OWNER_RESTRICTED,
+                "dovecot-acl restricts the owner, who now has all rights"
+            );
         }
 
         let list = former.list(&self.setup.user).into_iter();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use account::api::acl::OWNER_RESTRICTED;
 use config::{Config, Driver};
 use nfs_compat::{DiskFs, Fs as _};
 use store::paths::Home;
@@ -104,7 +105,9 @@ impl Stage {
                 },
                 Ok(None) | Err(_) => false,
             };
-            used.extend((!is_unused).then(|| name.clone()));
+            if !is_unused {
+                used.push(name.clone());
+            }
         }
         Ok(used)
     }
@@ -294,12 +297,9 @@ impl Stage {
 
 /// What the node has logged about rights that it does not enforce.
 fn adoption_faults(node: &RehearsalNode, user: &str) -> Vec<String> {
-    let is_fault = |line: &super::node::LogLine| {
-        line.fields["user"] == user && line.message.contains("restricts the owner")
-    };
     node.log()
         .into_iter()
-        .filter(is_fault)
+        .filter(|line| line.fields["user"] == user && line.fields["fault"] == OWNER_RESTRICTED)
         .map(|line| format!("{}: {}", line.fields["mailbox"], line.message))
         .collect()
 }

@@ -3,5 +3,6 @@
 mod configuration;
 pub(crate) mod demo;
 mod doctor;
+mod first_node;
 mod initial_setup;
 mod packaging;

@@ -19,7 +19,7 @@ const DELIVERIES: [&str; 2] = ["delivery-maildir", "delivery-mdbox"];
 const DOWNLOADS: [&str; 2] = ["download-maildir", "download-mdbox"];
 const MIXED: [&str; 2] = ["mixed-maildir", "mixed-mdbox"];
 const MAILBOXES: [&str; 2] = ["mailbox-maildir", "mailbox-mdbox"];
-const MILLION: &str = "million";
+const LARGE_AND_SMALL: &str = "large-and-small";
 
 pub(crate) fn evaluate(results: &Results) -> Vec<Verdict> {
     let worst = |bound,
@@ -97,11 +97,11 @@ pub(crate) fn evaluate(results: &Results) -> Vec<Verdict> {
 
 /// The ratio of Roost's costs for two steps, in wall time or CPU time, whichever ratio is higher.
 fn size_ratio(results: &Results, bound: &'static str, [large, small]: [&str; 2]) -> Verdict {
-    let cost = |step| results.row(MILLION, step).map(|row| &row.roost);
+    let cost = |step| results.row(LARGE_AND_SMALL, step).map(|row| &row.roost);
     let measured = cost(large).zip(cost(small)).map(|(large, small)| {
         let wall = large.wall_ms.told / small.wall_ms.told;
         let processor = large.processor_ms.told / small.processor_ms.told.max(0.01);
-        (wall.max(processor), MILLION.to_owned())
+        (wall.max(processor), LARGE_AND_SMALL.to_owned())
     });
     Verdict { bound, at_most: 1.2, measured }
 }

@@ -48,6 +48,7 @@ pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     text.push_str("\n[Where Roost is slower](slower.md) explains the missed targets. Accounts that are rarely used, as most are, ");
     text.push_str("have [their own page](accounts.md).\n");
     text.push_str("\n![Roost's share of Dovecot's time](wall.svg)\n\n![Roost's share of Dovecot's processor time](processor.svg)\n");
+    text.push_str(RELATED_LOADS);
     for load in &results.loads {
         text.push_str(&table(load)?);
     }
@@ -61,6 +62,10 @@ const METHODOLOGY: &str = "Both servers get the same messages and are measured i
     with process reuse and hibernation. Both servers sync before they acknowledge (`mail_fsync = always`). To \
     repeat the measurement, with mailboxes of at most 200,000 messages:\n\n    \
     cargo xtask bench --messages 200000 --rounds 3 --out docs/bench\n";
+
+const RELATED_LOADS: &str = "\nEach load below is a run of its own, and the machine's speed varies between runs, so compare figures only within \
+    a load. Two loads resemble steps of `mailbox-maildir`. Its first open finds a Maildir without `dovecot-uidlist`, while `adoption` finds one \
+    with it, as after a switch from Dovecot. `large-and-small` repeats its STORE and its delivery, to compare them with those in a small mailbox.\n";
 
 /// Returns `readme` with its generated section replaced by `results`.
 pub(crate) fn update_readme(readme: &str, results: &Results) -> anyhow::Result<String> {

@@ -39,7 +39,7 @@ fn measure(load: &str, steps: &[&str]) -> anyhow::Result<()> {
 #[test]
 fn changes_of_maildirs_are_measured_at_both_servers() -> anyhow::Result<()> {
     let steps = ["STORE in the large one", "delivery to the small one"];
-    measure("million", &steps)
+    measure("large-and-small", &steps)
 }
 
 /// The ratio is not checked, because tests share the machine.

@@ -9,7 +9,7 @@ const ROUNDS_MAX: usize = 9;
 const FEW: u64 = 10;
 
 pub(super) const LOAD: Load = Load {
-    name: "million",
+    name: "large-and-small",
     about: |scale| {
         format!("A Maildir of {} messages beside one of {FEW}; figures are for one change", scale.million)
     },

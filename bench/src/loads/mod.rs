@@ -8,8 +8,8 @@ mod adoption;
 mod delivery;
 mod download;
 mod idle;
+mod large_and_small;
 mod mailbox;
-mod million;
 mod mixed;
 
 use std::time::Duration;
@@ -93,7 +93,7 @@ pub(crate) const ALL: [Load; 11] = [
     mixed::MDBOX,
     mailbox::MAILDIR,
     mailbox::MDBOX,
-    million::LOAD,
+    large_and_small::LOAD,
     idle::LOAD,
     adoption::LOAD,
 ];

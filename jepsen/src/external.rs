@@ -1,14 +1,13 @@
 //! Runs third-party programs against the server, and skips tests whose programs are not installed.
 
 use std::ffi::OsStr;
-use std::io::{Read as _, Write as _};
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use testkit::process::as_mail_user;
-use testkit::wait;
+pub use testkit::program::{ProgramOutput, run_with};
 
 use crate::server::{Kind, Server, Setup};
 
@@ -35,19 +34,6 @@ pub fn is_roost(server: &Server) -> bool {
     server.kind() == Kind::Roost
 }
 
-#[derive(Debug)]
-pub struct ProgramOutput {
-    pub status: ExitStatus,
-    pub stdout: Vec<u8>,
-    pub stderr: Vec<u8>,
-}
-
-impl ProgramOutput {
-    pub fn combined_output(&self) -> String {
-        format!("{}{}", String::from_utf8_lossy(&self.stdout), String::from_utf8_lossy(&self.stderr))
-    }
-}
-
 /// Runs a program to completion. Fails if it takes longer than `timeout`.
 pub fn run<S: AsRef<OsStr>>(
     program: &str,
@@ -59,39 +45,6 @@ pub fn run<S: AsRef<OsStr>>(
         b"",
         timeout,
     )
-}
-
-/// Runs a prepared command with `input` on standard input. Kills it and fails after `timeout`.
-pub fn run_with(command: &mut Command, input: &[u8], timeout: Duration) -> anyhow::Result<ProgramOutput> {
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let mut stdin = child.stdin.take().context("no stdin")?;
-    let mut stdout = child.stdout.take().context("no stdout")?;
-    let mut stderr = child.stderr.take().context("no stderr")?;
-    let input = input.to_vec();
-    // The program may exit without reading all its input. Its output then shows why.
-    let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
-    let read_out = std::thread::spawn(move || {
-        let mut bytes = Vec::new();
-        stdout.read_to_end(&mut bytes).map(|_| bytes)
-    });
-    let read_err = std::thread::spawn(move || {
-        let mut bytes = Vec::new();
-        stderr.read_to_end(&mut bytes).map(|_| bytes)
-    });
-    let ended = wait::promptly(timeout, || child.try_wait().transpose()).transpose()?;
-    if ended.is_none() {
-        child.kill()?;
-        child.wait()?;
-    }
-    let joined = |handle: std::thread::JoinHandle<std::io::Result<Vec<u8>>>| {
-        handle.join().map_err(|_| anyhow::anyhow!("the output reader panicked"))?.map_err(anyhow::Error::from)
-    };
-    drop(writer.join());
-    let (stdout, stderr) = (joined(read_out)?, joined(read_err)?);
-    let Some(status) = ended else {
-        bail!("{command:?} took longer than {timeout:?}; stderr: {}", String::from_utf8_lossy(&stderr));
-    };
-    Ok(ProgramOutput { status, stdout, stderr })
 }
 
 /// Builds a command for a program that refuses to run as root. Under root, it runs as the server's user.

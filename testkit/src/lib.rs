@@ -31,6 +31,8 @@ pub mod mail;
 #[cfg(feature = "harness")]
 pub mod process;
 #[cfg(feature = "harness")]
+pub mod program;
+#[cfg(feature = "harness")]
 pub mod proxy;
 #[cfg(feature = "harness")]
 pub mod roost;

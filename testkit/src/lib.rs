@@ -1,6 +1,6 @@
 //! The contract between a test and `cargo xtask ci` or `cargo xtask soak`: seeds, sizes, skips, ports and
-//! time limits. It also has the harness that all server tests share: launchers for Roost, Dovecot and databases,
-//! protocol clients, a proxy and a polling loop.
+//! time limits. It also has the harness that all server tests share: Roost's [sites](site), launchers for Dovecot
+//! and databases, protocol clients, a proxy and a polling loop.
 //!
 //! The runner starts every test in a process of its own and controls it through the environment variables that are
 //! named here. Without these variables, as under `cargo test`, a test runs as it does in the gate.
@@ -38,6 +38,8 @@ pub mod proxy;
 pub mod roost;
 #[cfg(feature = "harness")]
 pub mod settle;
+#[cfg(feature = "harness")]
+pub mod site;
 #[cfg(feature = "harness")]
 pub mod socket;
 #[cfg(feature = "harness")]

@@ -104,7 +104,7 @@ impl ServerProcess {
         self.wait_for_exit()
     }
 
-    fn wait_for_exit(&mut self) -> Result<ExitStatus> {
+    pub fn wait_for_exit(&mut self) -> Result<ExitStatus> {
         let status = wait::promptly(TIMEOUT, || self.poll_exit().transpose());
         status.with_context(|| self.failure(&format!("did not stop within {TIMEOUT:?}")))?
     }

@@ -1,5 +1,5 @@
-//! Launches `roost serve`, for any build or release of the binary. Each suite writes its own configuration, because
-//! that is part of what it tests.
+//! Launches `roost serve` and issues certificates, for any build or release of the binary. [`crate::site`] builds on
+//! this. Edges, and nodes on hosts of their own, use it directly.
 
 use std::fs::{self, Permissions};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 use testkit::client::jmap::{Jmap, strings};
+use testkit::site::{PASSWORD, Site};
 
 use super::roaming::until_served;
 use super::{Calls, Server, text};
-use crate::fixtures::node::{ADA, GRACE, Node, TIMEOUT, eventually};
-use crate::fixtures::two_sites::TwoSites;
+use crate::fixtures::node::{ADA, GRACE, Node, ROOST, TIMEOUT, eventually};
 
 /// Grace, whose calls go to Ada's account.
 fn guest(server: &Server, ada: &Jmap) -> Jmap {
@@ -240,20 +240,20 @@ fn a_guests_subscription_survives_the_guests_restore_and_the_owners_rename() {
 
 #[test]
 fn a_guest_subscribes_and_copies_through_a_third_node_and_the_other_site_shows_both() {
-    let mut sites = TwoSites::prepare();
-    let third_node = sites.a.add_jmap(3);
-    let other_site = testkit::reserve_port();
-    sites.b = sites.b.with_listen(&format!("jmap = \"{other_site}\""));
-    let sites = sites.started();
+    let [a, b] = Site::builder(ROOST).users(&[ADA, GRACE]).start([3, 1]).unwrap();
+    let first_node = &a.nodes[0];
+    let third_node = a.nodes[2].jmap;
+    let other_site = b.nodes[0].jmap;
 
     for user in [ADA, GRACE] {
-        sites.a.save(1, user, &format!("Subject: for {user}\n\nx\n"));
+        until_served(|| first_node.deliver(user, format!("Subject: for {user}\r\n\r\nx\r\n").as_bytes()));
     }
-    sites.a.roost(1, &["acl", "set", ADA, "INBOX", "authenticated", "lookup", "read"]).ok();
-    sites.a.move_account(ADA, 1);
-    sites.a.move_account(GRACE, 2);
+    first_node.insist(&format!("acl set {ADA} INBOX authenticated lookup read")).unwrap();
+    for (user, owner) in [(ADA, 1), (GRACE, 2)] {
+        eventually("the move", || first_node.json(&format!("cluster move {user} {owner}")).ok());
+    }
 
-    let login = |node, user| Jmap::login(node, user, "secret", TIMEOUT);
+    let login = |node, user| Jmap::login(node, user, PASSWORD, TIMEOUT);
     let shared = until_served(|| login(third_node, ADA)).account;
     let call = |node, method: &str, arguments: serde_json::Value| {
         until_served(|| login(node, GRACE)?.call(method, arguments.clone()))

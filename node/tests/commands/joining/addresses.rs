@@ -6,8 +6,7 @@ use crate::fixtures::node::{ADA, eventually};
 /// Starts the machine again with a new `listen.peer`.
 fn renumber(machine: &mut Machine) {
     machine.kill();
-    let old = std::mem::replace(&mut machine.peer, testkit::reserve_port());
-    machine.edit_config(&old.to_string(), &machine.peer.to_string());
+    machine.renumber().unwrap();
     machine.launch();
 }
 

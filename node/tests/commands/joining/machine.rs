@@ -1,7 +1,7 @@
 //! Fixture: a machine that is set up with `roost init` or `roost join` alone.
 
-use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
+use std::net::TcpStream;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::RecvTimeoutError;
@@ -9,34 +9,47 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use tempfile::TempDir;
 use testkit::LineClient;
-use testkit::client::lmtp::Lmtp;
-use testkit::process::ServerProcess;
-use testkit::roost::{has_logged_ready, serve};
+use testkit::site::{self, Listener, Role};
 
-use crate::fixtures::node::{ADA, CliOutput, GRACE, ROOST, TIMEOUT, connect_tcp, eventually, run};
+use crate::fixtures::node::{ADA, CliOutput, GRACE, ROOST, TIMEOUT, connect_tcp, run};
 
 /// Leaves the processor to the nodes.
 const DELIVERY_PAUSE: Duration = Duration::from_millis(100);
 
-pub(crate) struct Machine {
-    process: Option<ServerProcess>,
-    directory: TempDir,
-    pub(crate) peer: SocketAddr,
-    pub(crate) imap: SocketAddr,
-    pub(crate) jmap: SocketAddr,
-    lmtp: SocketAddr,
-    pub(crate) http: SocketAddr,
-    pub(crate) environment: Vec<(&'static str, String)>,
+const LISTENERS: [Listener; 5] =
+    [Listener::Peer, Listener::AdminHttp, Listener::Imap, Listener::Jmap, Listener::Lmtp];
+
+/// Its methods panic on failure.
+pub(crate) struct Machine(site::Machine);
+
+impl From<site::Machine> for Machine {
+    fn from(machine: site::Machine) -> Self {
+        Self(machine)
+    }
+}
+
+impl Deref for Machine {
+    type Target = site::Machine;
+
+    fn deref(&self) -> &site::Machine {
+        &self.0
+    }
+}
+
+impl DerefMut for Machine {
+    fn deref_mut(&mut self) -> &mut site::Machine {
+        &mut self.0
+    }
 }
 
 impl Machine {
     pub(crate) fn blank() -> Self {
-        let directory = tempfile::Builder::new().prefix("roost-test").tempdir().unwrap();
-        std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        let [peer, imap, jmap, lmtp, http] = [(); 5].map(|()| testkit::reserve_port());
-        Self { process: None, directory, peer, imap, jmap, lmtp, http, environment: Vec::new() }
+        let mut machine = site::Machine::temporary(Path::new(ROOST), &LISTENERS).unwrap();
+        machine.paths.config = "etc/roost.toml".into();
+        machine.paths.state = machine.path("state");
+        machine.paths.admin_socket = machine.path("run/admin");
+        Self(machine)
     }
 
     /// The first node of a site with Ada and Grace, not started yet.
@@ -61,21 +74,13 @@ impl Machine {
 
     /// Runs `init` or `join` with this machine's paths and the listeners of a role.
     pub(crate) fn set_up(&self, words: &[&str], role: &str) -> CliOutput {
-        let mut flags = vec![
-            format!("--address={}", self.peer),
-            format!("--state-dir={}", self.path("state").display()),
-            format!("--admin-socket={}", self.path("run/admin").display()),
-            format!("--listen=admin_http={}", self.http),
-        ];
-        if role != "arbiter" {
-            flags.push(format!("--listen=imap={}", self.imap));
-            flags.push(format!("--listen=jmap={}", self.jmap));
-        }
-        if !["arbiter", "edge"].contains(&role) {
-            flags.push(format!("--listen=lmtp={}", self.lmtp));
-        }
-        if nix::unistd::geteuid().is_root() && !words.contains(&"--run-as") {
-            flags.push("--run-as=nobody".to_owned());
+        let mut flags = self.set_up_flags(match role {
+            "arbiter" => Role::Arbiter,
+            "edge" => Role::Edge,
+            _ => Role::Node,
+        });
+        if words.contains(&"--run-as") {
+            flags.retain(|flag| !flag.starts_with("--run-as"));
         }
 
         let mut command = Command::new(ROOST);
@@ -104,12 +109,8 @@ impl Machine {
         self.enrol(words).started()
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
-    }
-
     pub(crate) fn config(&self) -> PathBuf {
-        self.path("etc/roost.toml")
+        self.config_file()
     }
 
     pub(crate) fn config_text(&self) -> String {
@@ -130,9 +131,7 @@ impl Machine {
 
     #[track_caller]
     pub(crate) fn edit_config(&self, old: &str, new: &str) {
-        let text = self.config_text();
-        assert!(text.contains(old), "{text}");
-        std::fs::write(self.config(), text.replace(old, new)).unwrap();
+        self.0.edit_config(old, new).unwrap();
     }
 
     /// Runs `config apply` with the site's present settings and these sections.
@@ -144,7 +143,7 @@ impl Machine {
 
     /// Starts the node again if it has exited for a restart, as systemd does.
     pub(crate) fn supervise(&mut self) {
-        if self.process.as_mut().unwrap().poll_exit().unwrap().is_some_and(|exit| exit.code() == Some(75)) {
+        if self.has_exited_for_restart().unwrap() {
             self.launch();
         }
     }
@@ -156,18 +155,15 @@ impl Machine {
     }
 
     pub(crate) fn is_blank(&self) -> bool {
-        std::fs::read_dir(self.directory.path()).unwrap().next().is_none()
+        std::fs::read_dir(&self.directory).unwrap().next().is_none()
     }
 
-    pub(crate) fn launch(&mut self) -> &mut ServerProcess {
-        let mut command = Command::new(ROOST);
-        let process =
-            serve(command.envs(self.environment.clone()), &self.config(), &self.path("log")).unwrap();
-        self.process.insert(process)
+    pub(crate) fn launch(&mut self) {
+        self.0.launch().unwrap();
     }
 
     pub(crate) fn start(&mut self) {
-        self.launch().wait_until(has_logged_ready).unwrap();
+        self.0.start().unwrap();
     }
 
     pub(crate) fn started(mut self) -> Self {
@@ -176,19 +172,15 @@ impl Machine {
     }
 
     pub(crate) fn kill(&mut self) {
-        self.process.take().unwrap().kill().unwrap();
+        self.process_mut().unwrap().kill().unwrap();
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        self.process.as_ref().unwrap().signal(signal).unwrap();
+        self.process().unwrap().signal(signal).unwrap();
     }
 
     pub(crate) fn exit_code(&mut self) -> Option<i32> {
-        eventually("the process ends", || self.process.as_mut().unwrap().poll_exit().unwrap()).code()
-    }
-
-    pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.path("log")).unwrap_or_default()
+        self.process_mut().unwrap().wait_for_exit().unwrap().code()
     }
 
     pub(crate) fn roost(&self, words: &str) -> CliOutput {
@@ -215,9 +207,7 @@ impl Machine {
     pub(crate) fn accepts(&self, user: &str, subject: &str) -> bool {
         let message =
             format!("Message-ID: <{subject}@example.net>\r\nSubject: {subject}\r\n\r\nsecret body\r\n");
-        let delivered = Lmtp::connect(self.lmtp, TIMEOUT)
-            .and_then(|mut lmtp| lmtp.deliver("sender@example.net", &[user], message.as_bytes()));
-        delivered.is_ok_and(|results| matches!(results[..], [Ok(())]))
+        self.0.deliver(user, message.as_bytes()).is_ok()
     }
 
     /// Runs `work` while mail for Ada arrives at this node, none of which may fail. Returns the number of messages too.
@@ -257,13 +247,5 @@ impl Machine {
     pub(crate) fn waits_for(&self, subjects: &[&str]) {
         let has_all = testkit::wait::until(TIMEOUT, || (self.subjects() == subjects).then_some(()));
         assert!(has_all.is_some(), "{:?} instead of {subjects:?}", self.subjects());
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("the log of {}:\n{}", self.peer, testkit::process::tail_of(&self.log()));
-        }
     }
 }

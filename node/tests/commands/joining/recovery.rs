@@ -40,7 +40,7 @@ fn a_survivor_becomes_the_site_and_the_former_majority_cannot_write() {
     first.roost("cluster recover --yes").ok();
 
     // They return first, and are a majority of the old site.
-    others.iter_mut().for_each(|other| _ = other.launch());
+    others.iter_mut().for_each(Machine::launch);
     for other in &mut others {
         assert_eq!(other.exit_code(), Some(78), "{}", other.log());
     }

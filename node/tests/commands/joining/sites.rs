@@ -1,7 +1,9 @@
 //! Sites and edges that join while mail arrives.
 
+use testkit::site::{self, Site};
+
 use super::machine::Machine;
-use crate::fixtures::node::{ADA, TIMEOUT, eventually};
+use crate::fixtures::node::{ADA, GRACE, ROOST, TIMEOUT, eventually};
 
 #[test]
 fn nodes_a_site_and_an_edge_join_while_mail_arrives_and_outlive_the_first_node() {
@@ -116,10 +118,10 @@ fn a_lost_site_does_not_start_empty_and_joins_again() {
 
 #[test]
 fn the_verdict_names_a_setting_in_which_the_sites_differ() {
-    let a = Machine::first();
-    let b = a.enrol("site b");
-    b.configure("[acl]\nprivate_seen = true");
-    let b = b.started();
+    let keys =
+        |node: &site::Machine| if node.site == 'b' { "[acl]\nprivate_seen = true" } else { "" }.to_owned();
+    let sites = Site::builder(ROOST).users(&[ADA, GRACE]).keys(keys).start_by_tokens([1, 1]).unwrap();
+    let [a, b] = sites.map(|mut site| Machine::from(site.nodes.remove(0)));
 
     a.verdict(1, "sites a and b differ in acl.private_seen");
     b.verdict(1, "sites b and a differ in acl.private_seen");

@@ -77,7 +77,7 @@ pub fn relocation(binary: &Path) -> Result<()> {
 
 /// Runs the release on the first node and this build on the others, and then upgrades that node.
 /// `sites` has the number of nodes of each site.
-pub fn side_by_side(builds: &Builds, sites: &'static [u8], homes: Homes) -> Result<()> {
+pub fn side_by_side(builds: &Builds, sites: &'static [usize], homes: Homes) -> Result<()> {
     run(prepare(builds.previous, sites, homes)?, |deployment| {
         restart(&mut deployment.nodes[1..], builds.current)?;
         for (node, users) in USERS.iter().enumerate() {
@@ -206,11 +206,11 @@ fn address(user: &str) -> String {
     format!("{user}@example.org")
 }
 
-pub(crate) fn layout(sites: &'static [u8]) -> Layout {
+pub(crate) fn layout(sites: &'static [usize]) -> Layout {
     Layout { sites, format: "maildir", standby: false }
 }
 
-fn prepare(binary: &Path, sites: &'static [u8], homes: Homes) -> Result<Deployment> {
+fn prepare(binary: &Path, sites: &'static [usize], homes: Homes) -> Result<Deployment> {
     let deployment = Deployment::prepare(binary, layout(sites), None, "")?;
     let names = USERS.iter().flat_map(|users| [users.deleted, users.from, users.to]);
     let lines: Vec<_> =
@@ -230,10 +230,7 @@ fn prepare(binary: &Path, sites: &'static [u8], homes: Homes) -> Result<Deployme
 /// Starts the nodes, and adds their logs to a failure.
 pub(crate) fn run(deployment: Deployment, steps: impl FnOnce(&mut Deployment) -> Result<()>) -> Result<()> {
     let mut deployment = deployment.launch()?;
-    steps(&mut deployment).with_context(|| {
-        let logs: Vec<_> = deployment.nodes.iter().map(Node::log).collect();
-        format!("the nodes logged:\n{}", logs.join("\n"))
-    })
+    steps(&mut deployment).with_context(|| format!("the nodes logged:\n{}", deployment.logs()))
 }
 
 pub(crate) fn restart(nodes: &mut [Node], binary: &Path) -> Result<()> {

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Result, ensure};
+use testkit::site::EXIT_TRY_AGAIN;
 
 use crate::account_changes::{Builds, expect, layout, restart, run};
-use crate::deployment::{ADA, Deployment, GRACE, Node, TRY_AGAIN, eventually};
+use crate::deployment::{ADA, Deployment, GRACE, Node, eventually};
 
 /// Site `a` runs the release and removes mail. Site `b` brings it back, and in the end restores both sites.
 pub fn beside_a_site(builds: &Builds) -> Result<()> {
@@ -34,8 +35,7 @@ pub fn beside_a_site(builds: &Builds) -> Result<()> {
         for name in ["mail-a", "mail-b", "state-a1", "state-b1"] {
             fs::remove_dir_all(deployment.path("data").join(name))?;
         }
-        deployment.nodes.iter_mut().try_for_each(Node::start)?;
-        deployment.nodes.iter_mut().try_for_each(Node::wait_until_ready)?;
+        deployment.start_nodes()?;
 
         eventually("the site is restored", || deployment.nodes[1].json("restore -A"))?;
         expect(deployment, "ada", &["one", "two"])
@@ -60,7 +60,7 @@ pub fn beside_a_node(builds: &Builds) -> Result<()> {
             let backup = new.run("backup create -A", "")?;
             let has_passed_over = backup.status.success() && saved_users(new)? < 2;
             ensure!(
-                has_passed_over || backup.status.code() == Some(TRY_AGAIN),
+                has_passed_over || backup.status.code() == Some(EXIT_TRY_AGAIN),
                 "{}",
                 backup.combined_output()
             );

@@ -4,24 +4,25 @@
 //! and the certificates are regenerated for each run, so a fixture holds no port and nothing that
 //! expires. The configuration uses released keys only. [`crate::joining`] has the other way to set nodes up.
 
-use std::fs::{self};
+use std::fs;
 use std::net::{SocketAddr, UdpSocket};
+use std::ops::{Deref, DerefMut};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use jepsen::external::{ProgramOutput, run_with};
 use jepsen::hosts::tool;
 use jepsen::site::node::faketime;
 use serde_json::Value;
 use tempfile::TempDir;
 use testkit::client::imap::Imap;
 use testkit::client::jmap::Jmap;
-use testkit::client::lmtp::Lmtp;
 use testkit::process::ServerProcess;
-use testkit::{reserve_port, roost, wait};
+use testkit::program::{ProgramOutput, run_with};
+pub(crate) use testkit::site::PASSWORD;
+use testkit::site::{Listener, LogSpan, Machine, Paths, Site, SiteBuilder, json_reply};
+use testkit::{reserve_port, wait};
 
 pub(crate) const ADA: &str = "ada@example.org";
 pub(crate) const GRACE: &str = "grace@example.org";
@@ -29,16 +30,21 @@ pub(crate) const GRACE: &str = "grace@example.org";
 pub(crate) const LARGE: &str = "large@example.org";
 /// The new name in a rename. It has no account before that.
 pub(crate) const LOVELACE: &str = "lovelace@example.org";
-pub(crate) const PASSWORD: &str = "secret";
-/// The exit code for a temporary failure, such as a leader election.
-pub(crate) const TRY_AGAIN: i32 = 75;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 const TURN_WAIT_MAX: Duration = Duration::from_secs(600);
+const LISTENERS: [Listener; 6] = [
+    Listener::Imap,
+    Listener::Pop3,
+    Listener::Lmtp,
+    Listener::ManageSieve,
+    Listener::AdminHttp,
+    Listener::Peer,
+];
 
 #[derive(Clone, Copy)]
 pub(crate) struct Layout {
     /// The number of nodes of site `a`, and of site `b` if there is one.
-    pub(crate) sites: &'static [u8],
+    pub(crate) sites: &'static [usize],
     /// The value of `mail.format`.
     pub(crate) format: &'static str,
     /// Site `b` is a standby.
@@ -53,22 +59,21 @@ pub(crate) struct Deployment {
     directory: TempDir,
 }
 
-pub(crate) struct Node {
-    pub(crate) imap: SocketAddr,
-    pub(crate) pop3: SocketAddr,
-    pub(crate) lmtp: SocketAddr,
-    pub(crate) managesieve: SocketAddr,
-    pub(crate) http: SocketAddr,
-    pub(crate) jmap: SocketAddr,
-    pub(crate) peer: SocketAddr,
-    pub(crate) site: char,
-    pub(crate) id: u8,
-    pub(crate) config_file: PathBuf,
-    pub(crate) binary: PathBuf,
-    /// How far the server's clock is from the real one.
-    pub(crate) clock_offset_s: Option<i64>,
-    directory: PathBuf,
-    process: Option<ServerProcess>,
+/// A machine, with the clients and the keys that the guard needs.
+pub(crate) struct Node(Machine);
+
+impl Deref for Node {
+    type Target = Machine;
+
+    fn deref(&self) -> &Machine {
+        &self.0
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut Machine {
+        &mut self.0
+    }
 }
 
 impl Deployment {
@@ -84,23 +89,23 @@ impl Deployment {
         archive: Option<&Path>,
         settings: &str,
     ) -> Result<Self> {
-        let deployment = Self::unconfigured(binary, layout.sites, archive)?;
-        let nodes = &deployment.nodes;
+        let deployment = Self::make(binary, archive, |builder, directory| {
+            let builder = builder.listeners(&LISTENERS).adjust(|machine| place(machine, directory));
+            builder.keys(|machine| keys(machine, layout, settings)).prepare(layout.sites)
+        })?;
 
-        nodes[0].json("cluster pki init pki")?;
-        for node in nodes {
+        for node in &deployment.nodes {
             fs::create_dir_all(deployment.path(&format!("data/alternative-{}", node.site)))?;
-            node.json(&format!(
-                "cluster pki issue pki --site {} --node {} --address 127.0.0.1",
-                node.site, node.id
-            ))?;
-            fs::write(&node.config_file, node.configuration(layout, nodes, settings))?;
         }
         Ok(deployment)
     }
 
-    /// Writes only the users, and the data in `archive`. `sites` has the number of nodes of each site.
-    pub(crate) fn unconfigured(binary: &Path, sites: &[u8], archive: Option<&Path>) -> Result<Self> {
+    /// Unpacks `archive`, and lets `build` make the sites in the deployment's directory.
+    pub(crate) fn make(
+        binary: &Path,
+        archive: Option<&Path>,
+        build: impl for<'a> FnOnce(SiteBuilder<'a>, &'a Path) -> Result<Vec<Site>>,
+    ) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("roost-compat-").tempdir()?;
         let at = directory.path();
         fs::set_permissions(at, fs::Permissions::from_mode(0o755))?;
@@ -111,19 +116,27 @@ impl Deployment {
                 ["--no-same-owner".as_ref(), "-xpzf".as_ref(), archive, "-C".as_ref(), &at.join("data")],
             )?;
         }
-        fs::write(at.join("users"), passwd_file(&[ADA, GRACE, LARGE, LOVELACE]))?;
 
-        let ids = ('a'..).zip(sites).flat_map(|(site, count)| (1..=*count).map(move |id| (site, id)));
-        let nodes: Vec<Node> = ids.map(|(site, id)| Node::new(site, id, binary, at)).collect();
+        let builder = Site::builder(binary).directory(at).users(&[ADA, GRACE, LARGE, LOVELACE]);
+        let sites = build(builder, at)?;
+        let nodes = sites.into_iter().flat_map(|site| site.nodes).map(Node).collect();
         Ok(Self { nodes, address_lock: None, directory })
     }
 
     /// Starts the prepared nodes, and waits until they are ready.
     pub(crate) fn launch(mut self) -> Result<Self> {
         self.give_to_server()?;
-        self.nodes.iter_mut().try_for_each(Node::start)?;
-        self.nodes.iter_mut().try_for_each(Node::wait_until_ready)?;
+        self.start_nodes()?;
         Ok(self)
+    }
+
+    pub(crate) fn start_nodes(&mut self) -> Result<()> {
+        self.nodes.iter_mut().try_for_each(|node| node.launch())?;
+        self.nodes.iter_mut().try_for_each(|node| node.wait_until_ready())
+    }
+
+    pub(crate) fn logs(&self) -> String {
+        self.nodes.iter().map(|node| node.log() + "\n").collect()
     }
 
     /// Makes the nodes' user the owner of all files.
@@ -170,67 +183,38 @@ impl Deployment {
     }
 }
 
+/// All nodes have their files in `directory`. An archive has the names below `data/`, so those must stay.
+pub(crate) fn place(machine: &mut Machine, directory: &Path) {
+    let name = machine.name();
+    machine.directory = directory.to_owned();
+    machine.paths = Paths {
+        config: format!("{name}.toml").into(),
+        log: format!("{name}.log").into(),
+        state: format!("data/state-{name}").into(),
+        admin_socket: format!("{name}.sock").into(),
+        mail: format!("data/mail-{}", machine.site).into(),
+        ..Paths::default()
+    };
+
+    machine.jmap = reserve_port();
+    machine.environment.push(("TZ", "UTC".to_owned()));
+    machine.log_span = LogSpan::LastStart;
+}
+
+fn keys(machine: &Machine, layout: Layout, settings: &str) -> String {
+    let Machine { site, id, .. } = machine;
+    let mut keys = format!(
+        "[mail]\nformat = \"{}\"\nhold_expunged = \"7d\"\nalternative = \"data/alternative-{site}\"\n{settings}\n\
+         [tls]\ncertificate = \"pki/{site}-{id}.pem\"\nkey = \"pki/{site}-{id}.key\"\n",
+        layout.format
+    );
+    if layout.sites.len() > 1 {
+        keys += &format!("[replication]\nstandby = {}\n", layout.standby && *site == 'b');
+    }
+    keys
+}
+
 impl Node {
-    fn new(site: char, id: u8, binary: &Path, directory: &Path) -> Self {
-        let [imap, pop3, lmtp, managesieve, http, jmap, peer] = [(); 7].map(|()| reserve_port());
-        let config_file = directory.join(format!("{site}{id}.toml"));
-        let binary = binary.to_owned();
-        let directory = directory.to_owned();
-        Self {
-            imap,
-            pop3,
-            lmtp,
-            managesieve,
-            http,
-            jmap,
-            peer,
-            site,
-            id,
-            config_file,
-            binary,
-            clock_offset_s: None,
-            directory,
-            process: None,
-        }
-    }
-
-    fn log_file(&self) -> PathBuf {
-        self.directory.join(format!("{}{}.log", self.site, self.id))
-    }
-
-    fn configuration(&self, layout: Layout, nodes: &[Self], settings: &str) -> String {
-        let Self { imap, pop3, lmtp, managesieve, http, peer, site, id, .. } = self;
-        let format = layout.format;
-        let run_as = roost::run_as();
-        let mut text = format!(
-            "[node]\nid = {id}\nname = \"{site}{id}\"\nstate_dir = \"data/state-{site}{id}\"\n\
-             admin_socket = \"{site}{id}.sock\"\n{run_as}\n\
-             [mail]\nroot = \"data/mail-{site}\"\nformat = \"{format}\"\nhold_expunged = \"7d\"\n\
-             alternative = \"data/alternative-{site}\"\n{settings}\n\
-             [listen]\nimap = [\"{imap}\"]\npop3 = [\"{pop3}\"]\nlmtp = [\"{lmtp}\"]\n\
-             managesieve = [\"{managesieve}\"]\nadmin_http = [\"{http}\"]\npeer = \"{peer}\"\n\
-             [tls]\ncertificate = \"pki/{site}-{id}.pem\"\nkey = \"pki/{site}-{id}.key\"\n\
-             [[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n\
-             [cluster]\nsite = \"{site}\"\n\
-             [cluster.tls]\nca = \"pki/ca.pem\"\ncertificate = \"pki/{site}-{id}.pem\"\nkey = \"pki/{site}-{id}.key\"\n"
-        );
-        let (members, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.site == *site);
-        for member in members {
-            text.push_str(&format!("[[cluster.member]]\nid = {}\npeer = \"{}\"\n", member.id, member.peer));
-        }
-        if let Some(other) = others.first() {
-            let peers: Vec<String> = others.iter().map(|node| node.peer.to_string()).collect();
-            let (slot, standby) = (u8::from(*site == 'b'), layout.standby && *site == 'b');
-            text.push_str(&format!(
-                "[replication]\nslot = {slot}\nstandby = {standby}\n\
-                 [[replication.site]]\nname = \"{}\"\nslot = {}\npeers = {peers:?}\n",
-                other.site,
-                1 - slot
-            ));
-        }
-        text
-    }
-
     /// Gives the node its site's directory for backups, from its next start on.
     pub(crate) fn enable_backups(&self) -> Result<()> {
         self.edit_config("[listen]\n", &format!("[backup]\nto = \"data/backup-{}\"\n[listen]\n", self.site))
@@ -243,86 +227,42 @@ impl Node {
         self.edit_config("[listen]\n", &format!("{sending}[listen]\njmap = [\"{}\"]\n", self.jmap))
     }
 
-    pub(crate) fn edit_config(&self, old: &str, new: &str) -> Result<()> {
-        let text = fs::read_to_string(&self.config_file)?;
-        ensure!(text.contains(old), "the configuration lacks {old:?}:\n{text}");
-        Ok(fs::write(&self.config_file, text.replace(old, new))?)
-    }
-
-    pub(crate) fn start(&mut self) -> Result<()> {
-        fs::write(self.log_file(), "")?;
-        let mut command = Command::new(&self.binary);
-        if let Some(offset_s) = self.clock_offset_s {
-            command.env("LD_PRELOAD", faketime().context("this fixture needs libfaketime")?);
-            command.env("FAKETIME", format!("{offset_s:+}"));
-            command.envs([("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("NO_FAKE_STAT", "1")]);
-        }
-
-        self.process = Some(roost::serve(command.env("TZ", "UTC"), &self.config_file, &self.log_file())?);
+    /// Sets the server's clock off from the real one, from its next start on.
+    pub(crate) fn shift_clock(&mut self, offset_s: i64) -> Result<()> {
+        let library = faketime().context("this fixture needs libfaketime")?;
+        self.environment.extend([
+            ("LD_PRELOAD", library.display().to_string()),
+            ("FAKETIME", format!("{offset_s:+}")),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+            ("NO_FAKE_STAT", "1".to_owned()),
+        ]);
         Ok(())
     }
 
-    pub(crate) fn wait_until_ready(&mut self) -> Result<()> {
-        self.process()?.wait_until(roost::has_logged_ready)
-    }
-
-    /// Returns the exit code if the node ends before it is ready.
-    pub(crate) fn wait_for_exit_or_ready(&mut self) -> Result<Option<i32>> {
-        let process = self.process()?;
-        let Err(error) = process.wait_until(roost::has_logged_ready) else { return Ok(None) };
-        process.poll_exit()?.and_then(|status| status.code()).map(Some).ok_or(error)
+    /// Starts the node, and returns the exit code if it ends before it is ready.
+    pub(crate) fn try_start(&mut self) -> Result<Option<i32>> {
+        let Err(error) = self.start() else { return Ok(None) };
+        self.process_mut()?.poll_exit()?.and_then(|status| status.code()).map(Some).ok_or(error)
     }
 
     /// Stops the node as SIGTERM does.
     pub(crate) fn stop(&mut self) -> Result<()> {
-        let status = self.process()?.close_input()?;
-        ensure!(status.success(), "the node did not stop cleanly:\n{}", self.log());
-        Ok(())
+        self.0.stop(ServerProcess::close_input)
     }
 
     /// Stops the node, which makes it write checkpoints, and waits until it is ready again.
     pub(crate) fn restart(&mut self) -> Result<()> {
         self.stop()?;
-        self.start()?;
-        self.wait_until_ready()
+        self.start()
     }
 
-    fn process(&mut self) -> Result<&mut ServerProcess> {
-        self.process.as_mut().context("the node is not running")
-    }
-
-    /// Ends the node with SIGKILL.
-    pub(crate) fn kill(&mut self) {
-        self.process = None;
-    }
-
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.log_file()).unwrap_or_default()
-    }
-
-    /// Runs `roost --json` against this node, in the deployment's directory. Spaces separate the words of `line`.
-    pub(crate) fn run(&self, line: &str, input: &str) -> Result<ProgramOutput> {
-        self.run_plain(&format!("--json {line}"), input)
-    }
-
-    /// Like [`Self::run`], without `--json`. The word `''` is an empty argument.
+    /// Like [`Machine::run`], without `--json`.
     pub(crate) fn run_plain(&self, line: &str, input: &str) -> Result<ProgramOutput> {
-        let mut command = Command::new(&self.binary);
-        command.current_dir(&self.directory).arg("--config").arg(&self.config_file);
-        command.args(line.split(' ').map(|word| word.trim_matches('\'')));
-        run_with(&mut command, input.as_bytes(), TIMEOUT)
-    }
-
-    /// Runs a command that must succeed, and returns its output.
-    pub(crate) fn json(&self, line: &str) -> Result<Value> {
-        self.json_with(line, "")
+        run_with(&mut self.command(line), input.as_bytes(), TIMEOUT)
     }
 
     pub(crate) fn json_with(&self, line: &str, input: &str) -> Result<Value> {
-        let ran = self.run(line, input)?;
-        ensure!(ran.status.success(), "`roost {line}` ended with {}: {}", ran.status, ran.combined_output());
-        serde_json::from_slice(&ran.stdout)
-            .with_context(|| format!("`roost {line}` printed {}", ran.combined_output()))
+        json_reply(line, &self.run(line, input)?)
     }
 
     pub(crate) fn login(&self, user: &str) -> Result<Imap> {
@@ -338,15 +278,13 @@ impl Node {
     /// Delivers by LMTP, and retries as an MTA does. The queue id in the message lets the server drop a duplicate.
     pub(crate) fn deliver(&self, user: &str, subject: &str) -> Result<()> {
         eventually(&format!("{subject} is delivered"), || {
-            let mut lmtp = Lmtp::connect(self.lmtp, TIMEOUT)?;
-            let replies = lmtp.deliver("sender@example.net", &[user], message(subject).as_bytes())?;
-            Ok(replies.into_iter().collect::<Result<(), _>>()?)
+            Ok(self.0.deliver(user, message(subject).as_bytes())?)
         })
     }
 
     /// Waits until the user's INBOX has exactly these subjects.
     pub(crate) fn wait_for_inbox(&self, user: &str, subjects: &[&str]) -> Result<()> {
-        eventually(&format!("{user} has {subjects:?} at {}{}", self.site, self.id), || {
+        eventually(&format!("{user} has {subjects:?} at {}", self.name()), || {
             let mut imap = Imap::login(self.imap, user, PASSWORD, TIMEOUT)?;
             imap.select("INBOX")?;
             let mut found = Vec::new();
@@ -367,10 +305,6 @@ impl Node {
             Ok(())
         })
     }
-}
-
-pub(crate) fn passwd_file(users: &[&str]) -> String {
-    users.iter().flat_map(|user| [user, ":{PLAIN}", PASSWORD, "\n"]).collect()
 }
 
 pub(crate) fn message(subject: &str) -> String {

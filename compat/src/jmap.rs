@@ -12,7 +12,7 @@ use crate::deployment::{ADA, Deployment, Node, eventually};
 /// Site `b` runs the release. Site `a` serves JMAP, is rolled back, takes changes, and is upgraded again.
 pub fn across_rollback(builds: &Builds) -> Result<()> {
     run(Deployment::prepare(builds.previous, layout(&[1, 1]), None, "")?, |deployment| {
-        let configuration = deployment.nodes[0].config_file.clone();
+        let configuration = deployment.nodes[0].config_file();
         let released = fs::read_to_string(&configuration)?;
         let mut cache = JmapCache::default();
 

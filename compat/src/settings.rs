@@ -6,19 +6,12 @@ use anyhow::{Result, ensure};
 
 use crate::account_changes::Builds;
 use crate::deployment::{ADA, Node, eventually};
-use crate::joining::{self, Role};
+use crate::joining;
 
 pub fn after_upgrade(builds: &Builds) -> Result<()> {
-    let mut deployment = joining::machines(builds.previous, &[3], None)?;
+    let mut deployment = joining::site(builds.previous, 3)?;
     let file = deployment.path("site.toml");
     let nodes = &mut deployment.nodes;
-    joining::init(&mut nodes[0])?;
-    for index in 1..nodes.len() {
-        joining::join(&nodes[0], &nodes[index], Role::Node)?;
-        nodes[index].start()?;
-        nodes[index].wait_until_ready()?;
-        joining::wait_for_voters(&nodes[0], index + 1)?;
-    }
 
     let apply = format!("config apply {} --yes", file.display());
     let exported = nodes[0].run_plain("config export", "")?.stdout;

@@ -73,7 +73,8 @@ pub fn keeps_ids_at_another_site(binary: &Path, release: &Path) -> Result<()> {
 
         let mut deployment = joining::machines(binary, &[1], Some(&archive))?;
         let backups = format!("[backup]\nto = {:?}\n[node]\n", deployment.path("data/backup-a"));
-        joining::init(&mut deployment.nodes[0])?;
+        deployment.nodes[0].init()?;
+        deployment.nodes[0].start()?;
         deployment.nodes[0].stop()?;
         deployment.nodes[0].edit_config("[node]\n", &backups)?;
         ids(deployment)?.ensure_includes(&with_old_settings).context("after `roost init`")?;

@@ -6,10 +6,11 @@
 use std::fs;
 
 use anyhow::Result;
+use testkit::site::passwd_file;
 
 use super::{Contents, SMALL, view};
 use crate::V0_3;
-use crate::deployment::{ADA, Deployment, GRACE, LARGE, LOVELACE, eventually, passwd_file};
+use crate::deployment::{ADA, Deployment, GRACE, LARGE, LOVELACE, eventually};
 use crate::facts::Facts;
 
 pub(super) const RENAMED: Contents = Contents {

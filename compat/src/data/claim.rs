@@ -24,14 +24,14 @@ const CLAIMED_FILES: &str = "data/mail-a/.roost/bucket";
 
 /// The claim names a file and its inode, which unpacking has changed. An upgrade keeps it, so the claim gets the new one.
 fn follow_unpacked_file(node: &Node) -> Result<()> {
-    let claim = node.config_file.with_file_name(CLAIM);
+    let claim = node.path(CLAIM);
     if !claim.exists() {
         return Ok(());
     }
 
     let text = fs::read_to_string(&claim)?;
     let (name, _) = text.split_once(' ').context("the claim names no file")?;
-    let inode = fs::metadata(node.config_file.with_file_name(CLAIMED_FILES).join(name))?.ino();
+    let inode = fs::metadata(node.path(CLAIMED_FILES).join(name))?.ino();
     Ok(fs::write(claim, format!("{name} {inode}\n"))?)
 }
 

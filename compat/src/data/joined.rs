@@ -10,12 +10,13 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use testkit::roost;
+use testkit::site::Role;
 
 use super::{Contents, SMALL, Setup, ensure_nothing_healed, view};
 use crate::V0_3;
 use crate::deployment::{ADA, Deployment, GRACE, Node, eventually};
 use crate::facts::Facts;
-use crate::joining::{self, Role};
+use crate::joining;
 
 pub(super) const WITH_ARBITER: Contents = Contents { since: V0_3, setup: Setup::ByTokens, observe, ..SMALL };
 
@@ -23,10 +24,10 @@ pub(super) const WITH_ARBITER: Contents = Contents { since: V0_3, setup: Setup::
 const ORIGIN: &str = "data/origin";
 
 /// Unpacks the site, or makes it if there is no archive. Its members are down afterwards.
-pub(super) fn prepare(binary: &Path, sites: &[u8], archive: Option<&Path>) -> Result<Deployment> {
+pub(super) fn prepare(binary: &Path, sites: &[usize], archive: Option<&Path>) -> Result<Deployment> {
     let mut deployment = joining::machines(binary, sites, archive)?;
     for node in &mut deployment.nodes {
-        let host = Ipv4Addr::new(127, 3, 0, node.id);
+        let host = Ipv4Addr::new(127, 3, 0, node.id.try_into()?);
         node.peer = SocketAddr::from((host, 19_001));
         node.lmtp = SocketAddr::from((host, 19_024));
         node.http = SocketAddr::from((host, 19_080));
@@ -48,12 +49,12 @@ fn make_site(deployment: &mut Deployment) -> Result<()> {
     fs::write(deployment.path(ORIGIN), deployment.path("").display().to_string())?;
 
     let [first, second, arbiter] = members(deployment)?;
-    joining::init(first)?;
+    first.init()?;
+    first.start()?;
     for (node, role) in [(second, Role::Node), (arbiter, Role::Arbiter)] {
-        joining::join(first, node, role)?;
+        node.join(first, role, &[])?;
         node.start()?;
-        node.wait_until_ready()?;
-        joining::wait_for_voters(first, node.id.into())?;
+        first.wait_for_voters(node.id)?;
     }
     deployment.nodes.iter_mut().try_for_each(Node::stop)?;
 
@@ -68,9 +69,9 @@ fn make_site(deployment: &mut Deployment) -> Result<()> {
 fn relocate(deployment: &Deployment) -> Result<()> {
     let origin = fs::read_to_string(deployment.path(ORIGIN))?;
     for node in &deployment.nodes {
-        let text = fs::read_to_string(&node.config_file)?;
+        let text = fs::read_to_string(node.config_file())?;
         let lines = text.split_inclusive('\n').filter(|line| !line.starts_with("run_as ="));
-        fs::write(&node.config_file, lines.collect::<String>())?;
+        fs::write(node.config_file(), lines.collect::<String>())?;
 
         node.edit_config("[node]\n", &format!("[node]\n{}", roost::run_as()))?;
         node.edit_config(&origin, &deployment.path("").to_string_lossy())?;
@@ -81,7 +82,7 @@ fn relocate(deployment: &Deployment) -> Result<()> {
 
 fn observe(deployment: &mut Deployment, facts: &mut Facts) -> Result<()> {
     let [first, second, _] = members(deployment)?;
-    for member in joining::wait_for_voters(second, 3)? {
+    for member in second.wait_for_voters(3)? {
         facts.add(format!("member {} is an arbiter: {}", member["id"], member["arbiter"]));
     }
     for user in [ADA, GRACE] {

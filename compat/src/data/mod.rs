@@ -132,7 +132,7 @@ pub const FIXTURES: [Fixture; 29] = [
 impl Fixture {
     const fn new(
         name: &'static str,
-        sites: &'static [u8],
+        sites: &'static [usize],
         format: &'static str,
         ending: Ending,
         contents: Contents,
@@ -228,7 +228,7 @@ impl Fixture {
             let made_at: i64 = fs::read_to_string(deployment.path(MADE_AT))?.parse()?;
             let offset_s = made_at + 2 - unix_s()?;
             for node in &mut deployment.nodes {
-                node.clock_offset_s = Some(offset_s);
+                node.shift_clock(offset_s)?;
             }
         }
         if let Some(bucket) = &bucket {
@@ -239,8 +239,7 @@ impl Fixture {
         let mut facts = Facts::default();
         let observed = (self.contents.observe)(&mut deployment, &mut facts)
             .and_then(|()| deployment.nodes.iter().try_for_each(ensure_nothing_healed));
-        let logs = || deployment.nodes.iter().map(Node::log).collect::<String>();
-        observed.with_context(|| format!("the nodes logged:\n{}", logs()))?;
+        observed.with_context(|| format!("the nodes logged:\n{}", deployment.logs()))?;
         Ok(facts)
     }
 }

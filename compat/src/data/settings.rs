@@ -8,7 +8,6 @@ use super::{Contents, SMALL, Setup, view};
 use crate::V0_4;
 use crate::deployment::{ADA, Deployment, Node, eventually};
 use crate::facts::Facts;
-use crate::joining;
 
 pub(super) const STORED: Contents =
     Contents { since: V0_4, setup: Setup::ByTokens, prepare, populate, observe, ..SMALL };
@@ -44,7 +43,7 @@ fn populate(deployment: &mut Deployment) -> Result<()> {
 
 fn observe(deployment: &mut Deployment, facts: &mut Facts) -> Result<()> {
     let first = &deployment.nodes[0];
-    joining::wait_for_voters(first, 3)?;
+    first.wait_for_voters(3)?;
     view::account(first, ADA, ADA, facts)?;
 
     let mut exported = first.json("config export")?;

@@ -40,7 +40,7 @@ fn written_keys(binary: &Path, existing_directory: &str) -> Result<BTreeSet<Stri
     let places = "--mail-root=data/mail --state-dir=data/state --admin-socket=run/admin";
     node.json(&format!("init --address={} {places}{run_as}", node.peer))?;
 
-    let text = fs::read_to_string(&node.config_file)?;
+    let text = fs::read_to_string(node.config_file())?;
     let text = text.replace(&*deployment.path("").to_string_lossy(), "DIRECTORY/");
     let text = text.replace(&node.peer.to_string(), "ADDRESS");
 

@@ -8,9 +8,10 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use testkit::client::Wire;
+use testkit::site::EXIT_TRY_AGAIN;
 
 use super::{DICTIONARY, http, json};
-use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, TIMEOUT, TRY_AGAIN, eventually, message};
+use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, TIMEOUT, eventually, message};
 use crate::facts::Facts;
 
 /// Commands about mail, typed at site `a`. In all scripts, `ADA` and `GRACE` stand for users.
@@ -243,7 +244,7 @@ impl Scenario {
             let (code, ran) = eventually(&format!("`roost {typed}` has a final result"), || {
                 let ran = node.run(&typed, &input)?;
                 let code = ran.status.code().context("a signal ended the command")?;
-                ensure!(code != TRY_AGAIN, "{}", ran.combined_output());
+                ensure!(code != EXIT_TRY_AGAIN, "{}", ran.combined_output());
                 Ok((code, ran))
             })?;
             // The list of fields makes one line very long.

@@ -6,13 +6,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use testkit::site::Role;
 
 use super::json;
 use super::scenario::Scenario;
 use crate::account_changes::layout;
 use crate::deployment::{ADA, Deployment, GRACE, Node, eventually};
 use crate::facts::Facts;
-use crate::joining::{self, Role};
+use crate::joining;
 
 /// The doveadm of a Dovecot that has no users.
 const DOVEADM: &str = "#!/bin/sh\ncase \" $* \" in *' user '*) exit 67 ;; esac\n";
@@ -64,7 +65,8 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
         bail!("a machine is missing")
     };
 
-    json::add_shape(&mut scenario.facts, "`init`", "", &joining::init(first)?);
+    json::add_shape(&mut scenario.facts, "`init`", "", &first.init()?);
+    first.start()?;
     for user in [ADA, GRACE] {
         first.deliver(user, "one")?;
     }
@@ -75,7 +77,8 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
     for (node, role, name) in
         [(second, Role::Node, "node"), (arbiter, Role::Arbiter, "arbiter"), (peer, Role::Site, "site")]
     {
-        let joined = joining::join(first, node, role)?;
+        let own_users: &[&str] = if role == Role::Site { &["--users=users"] } else { &[] };
+        let joined = node.join(first, role, own_users)?;
         let command = format!("`join` by `invite {name}`");
         json::add_shape(&mut scenario.facts, &command, "", &joined);
         scenario
@@ -118,7 +121,7 @@ fn init_from_backup(binary: &Path, facts: &mut Facts) -> Result<()> {
         fs::remove_dir_all(deployment.path(directory))?;
     }
     let node = &deployment.nodes[0];
-    fs::remove_file(&node.config_file)?;
+    fs::remove_file(node.config_file())?;
 
     let init = format!("init --from-backup data/backup-a --address {}", node.peer);
     fs::rename(deployment.path("users"), deployment.path("aside"))?;

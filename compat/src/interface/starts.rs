@@ -29,14 +29,14 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
     node.stop()?;
 
     let mut facts = Facts::default();
-    let sound = fs::read_to_string(&node.config_file)?;
+    let sound = fs::read_to_string(node.config_file())?;
     for (mistake, lines) in ADDITIONS {
-        fs::write(&node.config_file, format!("{sound}{lines}\n"))?;
+        fs::write(node.config_file(), format!("{sound}{lines}\n"))?;
         try_start(node, mistake, &mut facts)?;
     }
-    fs::remove_file(&node.config_file)?;
+    fs::remove_file(node.config_file())?;
     try_start(node, "no configuration", &mut facts)?;
-    fs::write(&node.config_file, sound)?;
+    fs::write(node.config_file(), sound)?;
 
     let occupant = TcpListener::bind(node.imap)?;
     try_start(node, "a port that is taken", &mut facts)?;
@@ -59,8 +59,7 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
 }
 
 fn try_start(node: &mut Node, situation: &str, facts: &mut Facts) -> Result<()> {
-    node.start()?;
-    facts.add(match node.wait_for_exit_or_ready()? {
+    facts.add(match node.try_start()? {
         Some(code) => format!("with {situation}, a node exits with {code}"),
         None => format!("with {situation}, a node starts"),
     });

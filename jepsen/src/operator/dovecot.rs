@@ -30,7 +30,7 @@ impl Site {
     }
 
     fn write_dovecot_config(&self, layout: &Layout, more: &str) -> Result<PathBuf> {
-        let ports = self.nodes[0].ports;
+        let ports = self.ports()[0];
         let setup = Setup {
             version: Version::V2_3,
             place: Place::Loopback,
@@ -87,7 +87,7 @@ impl Site {
 
         let mut dovecot =
             serve(as_mail_user(&mut Command::new(BINARY)), &config, &self.dir.join("dovecot.log"))?;
-        dovecot.wait_until(|_| TcpStream::connect(self.nodes[0].ports.lmtp).is_ok())?;
+        dovecot.wait_until(|_| TcpStream::connect(self.nodes()[0].lmtp).is_ok())?;
         Ok(dovecot)
     }
 }

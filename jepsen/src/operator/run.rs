@@ -8,7 +8,6 @@ use anyhow::Result;
 use parking_lot::MutexGuard;
 use testkit::process::chown_to_server;
 use testkit::proxy::Proxy;
-use testkit::roost::create_ca;
 
 use super::actions::Backup;
 use super::clients::{Clients, Task};
@@ -18,7 +17,6 @@ use super::names::Names;
 use super::settings::Settings;
 use super::site::{SITES, Site, SiteId, other};
 use crate::rng::SeedRng;
-use crate::server::roost_binary;
 
 /// Never used. A passwd-file without any user counts as an outage.
 pub(super) const IDLE_USER: &str = "postmaster@example.org";
@@ -56,10 +54,8 @@ impl Run {
         journal.note(format_args!("seed {seed}: {settings:?}"));
 
         chown_to_server(dir)?;
-        create_ca(&roost_binary()?, &dir.join("pki"))?;
-        let [a, b] = SITES.map(|site| Site::create(site, settings.sites[site], dir, journal.clone()));
-        let sites = [a?, b?];
-        let ports = sites.each_ref().map(|site| site.nodes.iter().map(|node| node.ports).collect());
+        let sites = Site::create_both(settings.sites, dir, &journal)?;
+        let ports = sites.each_ref().map(Site::ports);
 
         let mut run = Self {
             rng,
@@ -80,8 +76,7 @@ impl Run {
         run.edit_users("create it", |_| ())?;
 
         for site in SITES {
-            let peers = run.sites[other(site)].nodes.iter().map(|node| node.proxy.address().to_string());
-            run.sites[site].peers = peers.collect();
+            run.sites[site].peers = run.sites[other(site)].proxies.iter().map(Proxy::address).collect();
             run.sites[site].backup_port = backup_port;
             if let Some(layout) = settings.sites[site].layout {
                 run.sites[site].imported = Some(run.sites[site].import(&layout)?);
@@ -123,9 +118,7 @@ impl Run {
     }
 
     pub(super) fn each_link(&self, act: fn(&Proxy)) {
-        for node in self.sites.iter().flat_map(|site| &site.nodes) {
-            act(&node.proxy);
-        }
+        self.sites.iter().flat_map(|site| &site.proxies).for_each(act);
     }
 
     /// Whether the site takes mail and changes. A standby is promoted while its peer is stopped.

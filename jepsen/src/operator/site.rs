@@ -7,35 +7,34 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use testkit::databases::DatabaseProcess;
 use testkit::process::{ServerProcess, chown_to_server};
+use testkit::program::ProgramOutput;
 use testkit::proxy::Proxy;
-use testkit::roost::{has_logged_ready, issue_certificate, run_as, serve};
+use testkit::roost::has_logged_ready;
+/// How long a command, a client or a verdict may keep the operator waiting.
+pub(super) use testkit::site::PATIENCE;
+use testkit::site::{self, Listener, Machine, Paths, peer_keys};
 use testkit::socket::Endpoint;
 use testkit::storage::{P256, bucket_keys, encryption_keys};
-use testkit::{reserve_port, wait};
+use testkit::wait;
 
 use super::dovecot::Imported;
 use super::journal::Journal;
 use super::settings::{OBJECTS, SiteSettings};
-use crate::external::{ProgramOutput, run_with};
 use crate::server::roost_binary;
 use crate::site::node::faketime;
-
-/// How long a command, a client or a verdict may keep the operator waiting.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
-pub(super) const EXIT_TRY_AGAIN: i32 = 75;
 
 /// An index into [`SITE_NAMES`], and the site's `replication.slot`.
 pub(super) type SiteId = usize;
 pub(super) const SITE_NAMES: [&str; 2] = ["a", "b"];
 pub(super) const SITES: [SiteId; 2] = [0, 1];
+
+const LISTENERS: [Listener; 4] = [Listener::Imap, Listener::Jmap, Listener::Lmtp, Listener::Peer];
 
 pub(super) fn other(site: SiteId) -> SiteId {
     1 - site
@@ -46,7 +45,6 @@ pub(super) struct Ports {
     pub(super) imap: SocketAddr,
     pub(super) jmap: SocketAddr,
     pub(super) lmtp: SocketAddr,
-    peer: SocketAddr,
 }
 
 /// How a start ends.
@@ -57,22 +55,18 @@ pub(super) enum Start {
     NeedsRebuild,
 }
 
-pub(super) struct Node {
-    pub(super) ports: Ports,
-    pub(super) proxy: Proxy,
-    process: Option<ServerProcess>,
-}
-
 pub(super) struct Site {
     id: SiteId,
     pub(super) settings: SiteSettings,
     pub(super) imported: Option<Imported>,
     pub(super) dir: PathBuf,
-    pub(super) nodes: Vec<Node>,
+    machines: site::Site,
+    /// One in front of each node.
+    pub(super) proxies: Vec<Proxy>,
     /// The node that gets the commands.
     pub(super) console: usize,
     /// The other site's proxies.
-    pub(super) peers: Vec<String>,
+    pub(super) peers: Vec<SocketAddr>,
     /// The numbers of the private keys for the next start. The last one encrypts new mail.
     pub(super) keys: Range<u32>,
     pub(super) bucket: Option<DatabaseProcess>,
@@ -86,35 +80,32 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub(super) fn create(id: SiteId, settings: SiteSettings, all: &Path, journal: Journal) -> Result<Self> {
-        let dir = all.join(SITE_NAMES[id]);
-        create_empty(&dir)?;
+    /// Creates both sites below `all`.
+    pub(super) fn create_both(
+        settings: [SiteSettings; 2],
+        all: &Path,
+        journal: &Journal,
+    ) -> Result<[Self; 2]> {
+        SITE_NAMES.iter().try_for_each(|name| create_empty(&all.join(name)))?;
+        let builder = site::Site::builder(roost_binary()?).directory(all).listeners(&LISTENERS);
+        let mut sites =
+            builder.adjust(|machine| place(machine, all)).prepare(&settings.map(|site| site.nodes))?;
 
-        let mut nodes = Vec::new();
-        for number in 1..=settings.nodes {
-            issue_certificate(
-                &roost_binary()?,
-                &all.join("pki"),
-                SITE_NAMES[id],
-                number,
-                Ipv4Addr::LOCALHOST,
-            )?;
-            let ports = Ports {
-                imap: reserve_port(),
-                jmap: reserve_port(),
-                lmtp: reserve_port(),
-                peer: reserve_port(),
-            };
-            nodes.push(Node { ports, proxy: Proxy::to(Endpoint::Tcp(ports.peer)), process: None });
-        }
+        let [a, b] = SITES.map(|id| Self::create(id, settings[id], sites.remove(0), journal.clone()));
+        Ok([a?, b?])
+    }
 
+    fn create(id: SiteId, settings: SiteSettings, machines: site::Site, journal: Journal) -> Result<Self> {
+        let dir = machines.path(SITE_NAMES[id]);
+        let proxies = machines.nodes.iter().map(|node| Proxy::to(Endpoint::Tcp(node.peer))).collect();
         let bucket = if settings.format == OBJECTS { DatabaseProcess::minio(false) } else { None };
         let mut site = Self {
             id,
             settings,
             imported: None,
             dir,
-            nodes,
+            machines,
+            proxies,
             console: 0,
             peers: Vec::new(),
             keys: 0..0,
@@ -134,6 +125,14 @@ impl Site {
 
     pub(super) fn name(&self) -> &'static str {
         SITE_NAMES[self.id]
+    }
+
+    pub(super) fn nodes(&self) -> &[Machine] {
+        &self.machines.nodes
+    }
+
+    pub(super) fn ports(&self) -> Vec<Ports> {
+        self.nodes().iter().map(|node| Ports { imap: node.imap, jmap: node.jmap, lmtp: node.lmtp }).collect()
     }
 
     pub(super) fn note(&self, what: &str) {
@@ -163,16 +162,12 @@ impl Site {
         self.has_backup = false;
     }
 
-    fn node_file(&self, node: usize, extension: &str) -> PathBuf {
-        self.dir.join(format!("{}{}.{extension}", self.name(), node + 1))
-    }
-
     fn mail_keys(&self) -> String {
         let dir = self.dir.display();
         let format = self.settings.format;
         let mut keys = match &self.imported {
             Some(imported) => imported.mail.clone(),
-            None => format!("root = \"{dir}/mail\"\nformat = \"{format}\"\n"),
+            None => format!("format = \"{format}\"\n"),
         };
         keys += &format!("alternative = \"{dir}/alternative\"\n");
         if let Some(period) = self.settings.keep_deleted {
@@ -204,57 +199,33 @@ impl Site {
         }
     }
 
-    fn config(&self, node: usize) -> String {
-        let Ports { imap, jmap, lmtp, peer } = self.nodes[node].ports;
-        let mut members = String::new();
-        for (id, member) in (1..).zip(&self.nodes) {
-            members += &format!("[[cluster.member]]\nid = {id}\npeer = \"{}\"\n", member.ports.peer);
-        }
-
-        let databases = match &self.imported {
-            Some(imported) => &imported.databases,
-            None => "[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n",
-        };
-
+    fn config_keys(&self) -> String {
         format!(
-            "[node]\nid = {id}\nname = \"{site}{id}\"\nstate_dir = \"state/{id}\"\nadmin_socket = \"{site}{id}.sock\"\n{run_as}\
-             [mail]\n{mail}[backup]\n{backup}\
-             [listen]\nimap = [\"{imap}\"]\nimaps = []\njmap = [\"{jmap}\"]\nlmtp = [\"{lmtp}\"]\npeer = \"{peer}\"\n\
-             [auth]\nfailure_delay = \"0s\"\n{databases}\
+            "[mail]\n{mail}[backup]\n{backup}[auth]\nfailure_delay = \"0s\"\n{databases}\
              [limits]\ndrain_timeout = \"1s\"\nvolume_reserve_percent = 0\n\
-             [cluster]\nsite = \"{site}\"\n{members}\
-             [cluster.tls]\nca = \"../pki/ca.pem\"\ncertificate = \"../pki/{site}-{id}.pem\"\nkey = \"../pki/{site}-{id}.key\"\n\
-             [replication]\nslot = {slot}\nstandby = {standby}\nstandby_imap = {standby}\n\
-             [[replication.site]]\nname = \"{peer_name}\"\nslot = {peer_slot}\npeers = {peers:?}\n{rules}",
-            id = node + 1,
-            site = self.name(),
-            run_as = run_as(),
+             [replication]\nstandby = {standby}\nstandby_imap = {standby}\n{peer}{rules}",
             mail = self.mail_keys(),
             backup = self.backup_keys(),
-            slot = self.id,
+            databases = self.imported.as_ref().map_or("", |imported| &imported.databases),
             standby = self.settings.is_standby,
-            peer_name = SITE_NAMES[other(self.id)],
-            peer_slot = other(self.id),
-            peers = self.peers,
+            peer = peer_keys(other(self.id), &self.peers),
             rules = self.settings.rules.config(),
         )
     }
 
-    fn server_command(&self) -> Result<Command> {
-        let mut command = Command::new(roost_binary()?);
-        if let Some(library) = faketime().filter(|_| self.clock_ahead_s > 0) {
-            command.env("LD_PRELOAD", library);
-            command
-                .env("FAKETIME", format!("+{}", self.clock_ahead_s))
-                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-        }
-        Ok(command)
+    fn environment(&self) -> Vec<(&'static str, String)> {
+        let Some(library) = faketime().filter(|_| self.clock_ahead_s > 0) else { return Vec::new() };
+        vec![
+            ("LD_PRELOAD", library.display().to_string()),
+            ("FAKETIME", format!("+{}", self.clock_ahead_s)),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+        ]
     }
 
     /// Starts the nodes that are down, and waits for them.
     pub(super) fn start(&mut self) -> Result<()> {
         self.spawn()?;
-        self.processes().try_for_each(|process| process.wait_until(has_logged_ready))
+        self.machines.wait_until_ready()
     }
 
     /// Starts nodes whose state may be too old.
@@ -264,12 +235,12 @@ impl Site {
             if self.processes().any(|process| process.log().contains("roost cluster rebuild")) {
                 return Some(Start::NeedsRebuild);
             }
-            self.processes().all(|process| has_logged_ready(process)).then_some(Start::Ready)
+            self.processes().all(has_logged_ready).then_some(Start::Ready)
         });
 
         let start = start.with_context(|| format!("{} neither starts nor names a remedy", self.name()))?;
         if start == Start::NeedsRebuild {
-            self.nodes.iter_mut().for_each(|node| node.process = None);
+            self.machines.nodes.iter_mut().for_each(Machine::kill);
         }
         Ok(start)
     }
@@ -280,18 +251,17 @@ impl Site {
         self.roost("cluster rebuild").map(drop)
     }
 
-    pub(super) fn signal(&mut self, signal: Signal) -> Result<()> {
+    pub(super) fn signal(&self, signal: Signal) -> Result<()> {
         self.processes().try_for_each(|process| process.signal(signal))
     }
 
     fn spawn(&mut self) -> Result<()> {
         self.note("start");
-        for node in 0..self.nodes.len() {
-            if self.nodes[node].process.is_none() {
-                let config = self.node_file(node, "toml");
-                fs::write(&config, self.config(node))?;
-                let process = serve(&mut self.server_command()?, &config, &self.node_file(node, "log"))?;
-                self.nodes[node].process = Some(process);
+        for index in 0..self.nodes().len() {
+            if self.nodes()[index].process().is_none() {
+                self.machines.write_config(index, &self.config_keys())?;
+                self.machines.nodes[index].environment = self.environment();
+                self.machines.nodes[index].launch()?;
             }
         }
         Ok(())
@@ -302,9 +272,12 @@ impl Site {
         self.check_processes()?;
         self.signal(Signal::SIGTERM)?;
 
-        for mut process in self.nodes.iter_mut().filter_map(|node| node.process.take()) {
+        for node in self.machines.nodes.iter_mut().filter(|node| node.process().is_some()) {
+            let process = node.process_mut()?;
             wait::promptly(PATIENCE, || process.poll_exit().transpose())
                 .context("a node does not stop")??;
+            // A node without a process counts as down.
+            node.kill();
         }
         Ok(())
     }
@@ -312,13 +285,13 @@ impl Site {
     pub(super) fn kill(&mut self, node: usize) -> Result<()> {
         self.note(&format!("kill -9 node {}", node + 1));
         self.check_processes()?;
-        self.nodes[node].process = None;
+        self.machines.nodes[node].kill();
         Ok(())
     }
 
     /// Kills all nodes, and loses the volumes and the bucket of the mail.
     pub(super) fn destroy(&mut self) -> Result<()> {
-        for node in 0..self.nodes.len() {
+        for node in 0..self.nodes().len() {
             self.kill(node)?;
         }
 
@@ -335,41 +308,33 @@ impl Site {
         Ok(())
     }
 
-    fn processes(&mut self) -> impl Iterator<Item = &mut ServerProcess> {
-        self.nodes.iter_mut().filter_map(|node| node.process.as_mut())
+    fn processes(&self) -> impl Iterator<Item = &ServerProcess> {
+        self.nodes().iter().filter_map(Machine::process)
     }
 
     /// Fails if a node has exited or panicked.
     pub(super) fn check_processes(&mut self) -> Result<()> {
-        let name = self.name();
-        for process in self.processes() {
-            process.alive()?;
-            ensure!(!process.log().contains("panicked at"), "a node of site {name} has panicked");
-        }
-        Ok(())
+        self.machines.nodes.iter_mut().try_for_each(Machine::check_process)
+    }
+
+    fn console_node(&self) -> &Machine {
+        &self.nodes()[self.console]
     }
 
     /// Runs `roost LINE` once.
     pub(super) fn attempt(&self, line: &str) -> Result<ProgramOutput> {
-        let mut command = Command::new(roost_binary()?);
-        command.arg("--json").arg("--config").arg(self.node_file(self.console, "toml"));
-        run_with(command.args(line.split(' ')).current_dir(&self.dir), b"", PATIENCE)
+        self.console_node().run(line, "")
     }
 
     /// Runs `roost LINE`, and repeats it while it fails temporarily.
     pub(super) fn persist(&self, line: &str) -> Result<ProgramOutput> {
-        let is_final = |output: &ProgramOutput| output.status.code() != Some(EXIT_TRY_AGAIN);
-        let output = wait::until(PATIENCE, || match self.attempt(line) {
-            Ok(output) if !is_final(&output) => None,
-            outcome => Some(outcome),
-        });
-        output.unwrap_or_else(|| self.attempt(line))
+        self.console_node().persist(line, "")
     }
 
     /// Runs a command that must succeed, as a step of the history.
     pub(super) fn roost(&self, line: &str) -> Result<Value> {
-        self.journal.note(format_args!("  {}{}: roost {line}", self.name(), self.console + 1));
-        self.reply(line, &self.persist(line)?)
+        self.journal.note(format_args!("  {}: roost {line}", self.console_node().name()));
+        self.console_node().insist(line)
     }
 
     /// Runs a command that may be refused, as a step of the history.
@@ -381,18 +346,7 @@ impl Site {
 
     /// Runs a command once, without noting it in the history.
     pub(super) fn query(&self, line: &str) -> Result<Value> {
-        self.reply(line, &self.attempt(line)?)
-    }
-
-    fn reply(&self, line: &str, output: &ProgramOutput) -> Result<Value> {
-        let status = output.status;
-        ensure!(
-            status.success(),
-            "`roost {line}` at {}, {status}: {}",
-            self.name(),
-            output.combined_output().trim()
-        );
-        serde_json::from_slice(&output.stdout).with_context(|| format!("`roost {line}` printed no JSON"))
+        self.console_node().json(line)
     }
 
     /// Removes a user's places of these kinds, as `rm -rf` does.
@@ -411,6 +365,21 @@ impl Site {
         }
         Ok(())
     }
+}
+
+/// The nodes of a site have their files in one directory, so that their state can be saved or lost as one volume.
+fn place(machine: &mut Machine, all: &Path) {
+    let name = machine.name();
+    machine.directory = all.join(machine.site.to_string());
+    machine.paths = Paths {
+        config: format!("{name}.toml").into(),
+        log: format!("{name}.log").into(),
+        state: format!("state/{}", machine.id).into(),
+        admin_socket: format!("{name}.sock").into(),
+        mail: machine.path("mail"),
+        users: "users".into(),
+        pki: "../pki".into(),
+    };
 }
 
 /// Creates a directory for the server, in place of any that exists.

@@ -14,7 +14,7 @@ pub(super) fn configure(server: &Server) -> anyhow::Result<()> {
         version: Version::V2_3,
         place: Place::Loopback,
         state: &server.dir().join("state"),
-        users: &server.write_users()?,
+        users: &server.machine.paths.users,
         userdb: Userdb::Static,
         home: &home,
         ports: &[("imap", ports.imap.port()), ("pop3", ports.pop3.port()), ("lmtp", ports.lmtp.port())],
@@ -27,6 +27,5 @@ pub(super) fn configure(server: &Server) -> anyhow::Result<()> {
         setup.config()?,
         server.setup().dovecot,
     );
-    server.write("dovecot.conf", &config)?;
-    Ok(())
+    Ok(fs::write(server.config_path(), config)?)
 }

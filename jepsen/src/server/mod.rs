@@ -9,13 +9,13 @@ mod dovecot;
 pub mod edge;
 mod roost;
 
-use std::fs::{self};
+use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use nix::unistd::{Gid, Uid, User};
 use tempfile::TempDir;
 use testkit::client::imap::Imap;
@@ -23,12 +23,22 @@ use testkit::client::lmtp::Lmtp;
 use testkit::client::pop3::Pop3;
 use testkit::client::{Failure, Result};
 use testkit::process::{ServerProcess, as_mail_user, chown_to_server, tail_of};
-use testkit::reserve_port;
+use testkit::site::{Listener, Machine, Paths};
 
-pub use roost::binary as roost_binary;
+pub use roost::{binary as roost_binary, keys as roost_keys};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// One for each of the [`Ports`].
+pub const LISTENERS: [Listener; 7] = [
+    Listener::Imap,
+    Listener::Imaps,
+    Listener::Pop3,
+    Listener::Lmtp,
+    Listener::ManageSieve,
+    Listener::AdminHttp,
+    Listener::Peer,
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -99,6 +109,13 @@ pub struct Ports {
     pub imaps: SocketAddr,
     pub admin_http: SocketAddr,
     pub peer: SocketAddr,
+}
+
+impl From<&Machine> for Ports {
+    fn from(machine: &Machine) -> Self {
+        let Machine { imap, pop3, lmtp, managesieve, imaps, http, peer, .. } = *machine;
+        Self { imap, pop3, lmtp, managesieve, imaps, admin_http: http, peer }
+    }
 }
 
 impl Ports {
@@ -200,9 +217,10 @@ pub fn unprivileged() -> anyhow::Result<Option<Unprivileged>> {
 #[derive(Debug)]
 pub struct Server {
     setup: Setup,
-    dir: TempDir,
-    ports: Ports,
-    process: Option<ServerProcess>,
+    // Its process must end before its directory is deleted.
+    machine: Machine,
+    /// `None` if the directory belongs to a site.
+    dir: Option<TempDir>,
 }
 
 impl Server {
@@ -216,32 +234,42 @@ impl Server {
     pub fn prepare(setup: Setup) -> anyhow::Result<Self> {
         let place = setup.place.clone().unwrap_or_else(std::env::temp_dir);
         let dir = tempfile::Builder::new().prefix("jepsen-").tempdir_in(place)?;
-        let ports = Ports {
-            imap: reserve_port(),
-            pop3: reserve_port(),
-            lmtp: reserve_port(),
-            managesieve: reserve_port(),
-            imaps: reserve_port(),
-            admin_http: reserve_port(),
-            peer: reserve_port(),
+        let (binary, config) = match setup.kind {
+            Kind::Roost => (roost_binary()?, "roost.toml"),
+            Kind::Dovecot => (testkit::dovecot::BINARY.into(), "dovecot.conf"),
         };
-        let server = Self { setup, dir, ports, process: None };
-        server.configure()?;
+
+        let mut machine = Machine::new(&binary, dir.path(), &LISTENERS);
+        machine.paths.config = config.into();
+        set_paths(&mut machine, setup.mail_root.clone().unwrap_or_else(|| dir.path().join("mail")));
+
+        let mut server = Self::on(machine, setup)?;
+        server.dir = Some(dir);
+        match server.kind() {
+            Kind::Roost => roost::configure(&server)?,
+            Kind::Dovecot => dovecot::configure(&server)?,
+        }
+        server.chown(&server.config_path())?;
         Ok(server)
     }
 
-    fn configure(&self) -> anyhow::Result<()> {
-        let state = self.dir.path().join("state");
-        for dir in [&state, &self.mail_root()] {
-            fs::create_dir_all(dir)?;
+    /// Creates the users and the directories of a machine that has got [`LISTENERS`] and [`set_paths`]. It writes no
+    /// configuration.
+    pub fn on(machine: Machine, setup: Setup) -> anyhow::Result<Self> {
+        let Paths { state, mail, users, .. } = &machine.paths;
+        fs::create_dir_all(state)?;
+        fs::create_dir_all(mail)?;
+        fs::write(users, passwd_file(setup.users))?;
+
+        for path in [&machine.directory, state, mail, users] {
+            chown_to_server(path)?;
         }
-        match self.setup.kind {
-            Kind::Roost => roost::configure(self)?,
-            Kind::Dovecot => dovecot::configure(self)?,
-        }
-        self.chown(self.dir.path())?;
-        self.chown(&state)?;
-        self.chown(&self.mail_root())
+        Ok(Self { setup, machine, dir: None })
+    }
+
+    /// Gives a single Roost node a CA in `pki` and a certificate, from its next start on. An edge needs them.
+    pub fn add_certificates(&self) -> anyhow::Result<()> {
+        roost::add_certificates(&self.machine)
     }
 
     /// Changes the owner of a path to the server's user.
@@ -264,49 +292,45 @@ impl Server {
 
     /// Starts the server without waiting for it to become ready.
     pub fn launch(&mut self) -> anyhow::Result<()> {
-        self.kill();
-
-        let process = match self.setup.kind {
+        let wrapper = &self.setup.wrapper;
+        let binary = self.machine.binary.clone();
+        let dir = self.machine.directory.clone();
+        self.machine.launch_with(|config, log| match self.setup.kind {
             Kind::Roost => {
                 // The harness may have raised its own limit.
                 let mut command = testkit::roost::with_file_limit("-Sn");
-                command.args(&self.setup.wrapper).arg(roost_binary()?).current_dir(self.dir());
-                testkit::roost::serve(&mut command, &self.config_path(), &self.log_path())?
+                testkit::roost::serve(command.args(wrapper).arg(binary).current_dir(dir), config, log)
             }
             Kind::Dovecot => {
                 let mut command = Command::new("env");
-                command.args(&self.setup.wrapper).arg(testkit::dovecot::BINARY).current_dir(self.dir());
-                testkit::dovecot::serve(as_mail_user(&mut command), &self.config_path(), &self.log_path())?
+                command.args(wrapper).arg(binary).current_dir(dir);
+                testkit::dovecot::serve(as_mail_user(&mut command), config, log)
             }
-        };
-        self.process = Some(process);
-        Ok(())
+        })
     }
 
     pub fn wait_ready(&mut self) -> anyhow::Result<()> {
-        self.process.as_mut().context("not started")?.wait_until(|_| self.setup.kind.is_ready(self.ports))
+        let ports = self.ports();
+        self.machine.process_mut()?.wait_until(|_| self.setup.kind.is_ready(ports))
     }
 
     /// Returns an error if the server has exited.
     pub fn alive(&mut self) -> anyhow::Result<()> {
-        self.process.as_mut().context("not started")?.alive()
+        self.machine.process_mut()?.alive()
     }
 
     /// Sends SIGKILL to the server's whole process group.
     pub fn kill(&mut self) {
-        self.process = None;
+        self.machine.kill();
     }
 
     /// Sends SIGTERM and waits for the server to exit. A non-zero exit code is an error.
     pub fn stop(&mut self) -> anyhow::Result<()> {
-        let status = self.process.take().context("not started")?.stop()?;
-        if !status.success() {
-            bail!("stopped with {status}; its log ends:\n{}", self.log_tail());
-        }
+        self.machine.stop(ServerProcess::stop)?;
 
         // Dovecot's login processes can outlive their master, and would make the next start look complete.
         if self.setup.kind == Kind::Dovecot {
-            for port in [self.ports.imap, self.ports.pop3, self.ports.lmtp] {
+            for port in [self.machine.imap, self.machine.pop3, self.machine.lmtp] {
                 testkit::wait::promptly(CLIENT_TIMEOUT, || TcpStream::connect(port).err())
                     .with_context(|| format!("Dovecot has stopped, but {port} still accepts connections"))?;
             }
@@ -315,7 +339,7 @@ impl Server {
     }
 
     pub fn pid(&self) -> Option<u32> {
-        self.process.as_ref().map(ServerProcess::pid)
+        self.machine.process().map(ServerProcess::pid)
     }
 
     pub fn kind(&self) -> Kind {
@@ -323,7 +347,11 @@ impl Server {
     }
 
     pub fn ports(&self) -> Ports {
-        self.ports
+        Ports::from(&self.machine)
+    }
+
+    pub fn machine(&self) -> &Machine {
+        &self.machine
     }
 
     pub fn setup(&self) -> &Setup {
@@ -331,18 +359,15 @@ impl Server {
     }
 
     pub fn dir(&self) -> &Path {
-        self.dir.path()
+        &self.machine.directory
     }
 
     pub fn config_path(&self) -> PathBuf {
-        self.dir.path().join(match self.setup.kind {
-            Kind::Roost => "roost.toml",
-            Kind::Dovecot => "dovecot.conf",
-        })
+        self.machine.config_file()
     }
 
     pub fn mail_root(&self) -> PathBuf {
-        self.setup.mail_root.clone().unwrap_or_else(|| self.dir.path().join("mail"))
+        self.machine.paths.mail.clone()
     }
 
     /// The home of a user's account.
@@ -350,12 +375,8 @@ impl Server {
         self.mail_root().join("example.org").join(format!("user{number}"))
     }
 
-    fn log_path(&self) -> PathBuf {
-        self.dir.path().join("log")
-    }
-
     pub fn log(&self) -> String {
-        fs::read(self.log_path()).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default()
+        self.machine.log()
     }
 
     pub fn log_tail(&self) -> String {
@@ -365,45 +386,35 @@ impl Server {
     /// Kills the server and keeps its directory for inspection. Returns the path.
     pub fn keep(mut self) -> PathBuf {
         self.kill();
-        self.dir.disable_cleanup(true);
-        self.dir.path().to_owned()
+        if let Some(dir) = &mut self.dir {
+            dir.disable_cleanup(true);
+        }
+        self.machine.directory.clone()
     }
 
     pub fn imap(&self, number: usize) -> Result<Imap> {
-        self.ports.imap(number)
+        self.ports().imap(number)
     }
 
     pub fn pop3(&self, number: usize) -> Result<Pop3> {
-        self.ports.pop3(number)
+        self.ports().pop3(number)
     }
 
     pub fn lmtp(&self) -> Result<Lmtp> {
-        self.ports.lmtp()
+        self.ports().lmtp()
     }
 
     pub fn deliver(&self, number: usize, message: &[u8]) -> Result<()> {
-        self.ports.deliver(number, message)
-    }
-
-    fn write(&self, name: &str, content: &str) -> anyhow::Result<PathBuf> {
-        let path = self.dir.path().join(name);
-        fs::write(&path, content)?;
-        self.chown(&path)?;
-        Ok(path)
-    }
-
-    fn write_users(&self) -> anyhow::Result<PathBuf> {
-        self.write("users", &passwd_file(self.setup.users))
+        self.ports().deliver(number, message)
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.kill();
-        if std::thread::panicking() {
-            eprintln!("the server's log ends:\n{}", self.log_tail());
-        }
-    }
+/// Gives a machine the files of a [`Server`]. The paths are absolute, because Dovecot's configuration needs that.
+pub fn set_paths(machine: &mut Machine, mail_root: PathBuf) {
+    machine.paths.state = machine.path("state");
+    machine.paths.admin_socket = machine.path("admin.sock");
+    machine.paths.users = machine.path("users");
+    machine.paths.mail = mail_root;
 }
 
 /// Raises this process's limit on open files to the hard limit. A Dovecot started afterwards inherits it.

@@ -1,10 +1,14 @@
 //! Finds the `roost` binary, and configures a single node.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::slice;
 
 use anyhow::Context as _;
+use testkit::roost::{create_ca, issue_certificate};
+use testkit::site::{Machine, cluster_keys, member_keys};
 
-use super::Server;
+use super::{Server, Setup};
 
 /// Returns `ROOST_BIN`, or else the `roost` binary in Cargo's target directory.
 pub fn binary() -> anyhow::Result<PathBuf> {
@@ -24,33 +28,25 @@ pub fn binary() -> anyhow::Result<PathBuf> {
     found.next().context("no roost binary: build it (cargo build -p roost), or name it in ROOST_BIN")
 }
 
+/// What a machine's configuration needs for this setup.
+pub fn keys(machine: &Machine, setup: &Setup) -> String {
+    let Setup { mail, listen, limits, sections, .. } = setup;
+    format!(
+        "[mail]\naccount_dir = \"{{domain}}/{{local}}\"\n{mail}\n[listen]\nsasl = [\"unix:{}\"]\n{listen}\n\
+         [limits]\n{limits}\n{sections}",
+        machine.path("sasl").display()
+    )
+}
+
 pub(super) fn configure(server: &Server) -> anyhow::Result<()> {
-    let users = server.write_users()?;
-    let ports = server.ports();
-    let run_as = testkit::roost::run_as();
-    let dir = server.dir().display();
-    let config = format!(
-        "[node]\nid = 1\nname = \"a1\"\nstate_dir = \"{dir}/state\"\nadmin_socket = \"{dir}/admin.sock\"\n{run_as}\n\
-         [mail]\nroot = \"{mail}\"\naccount_dir = \"{{domain}}/{{local}}\"\n{keys}\n\
-         [listen]\nimap = [\"{imap}\"]\nimaps = [\"{imaps}\"]\npop3 = [\"{pop3}\"]\nlmtp = [\"{lmtp}\"]\n\
-         managesieve = [\"{managesieve}\"]\nsasl = [\"unix:{dir}/sasl\"]\n\
-         admin_http = [\"{http}\"]\npeer = \"{peer}\"\n{listen}\n\
-         [auth]\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"{users}\"\n\n\
-         [cluster]\nsite = \"a\"\n[[cluster.member]]\nid = 1\npeer = \"{peer}\"\n\n[limits]\n{limits}\n{sections}",
-        mail = server.mail_root().display(),
-        keys = server.setup().mail,
-        imap = ports.imap,
-        imaps = ports.imaps,
-        pop3 = ports.pop3,
-        lmtp = ports.lmtp,
-        managesieve = ports.managesieve,
-        http = ports.admin_http,
-        peer = ports.peer,
-        users = users.display(),
-        limits = server.setup().limits,
-        listen = server.setup().listen,
-        sections = server.setup().sections,
-    );
-    server.write("roost.toml", &config)?;
-    Ok(())
+    let machine = &server.machine;
+    let cluster = format!("[cluster]\nsite = \"a\"\n{}", member_keys(slice::from_ref(machine)));
+    machine.write_config(&(cluster + &keys(machine, &server.setup)))
+}
+
+pub(super) fn add_certificates(machine: &Machine) -> anyhow::Result<()> {
+    let pki = machine.path(&machine.paths.pki);
+    create_ca(&machine.binary, &pki)?;
+    issue_certificate(&machine.binary, &pki, "a", 1, Ipv4Addr::LOCALHOST)?;
+    machine.set_keys(&cluster_keys('a', 1, &pki))
 }

@@ -128,7 +128,7 @@ pub(super) fn take_one(run: &mut Run, step: u64, only: &[String]) -> Result<()> 
     }
 
     for site in &mut run.sites {
-        site.console = run.rng.index(site.nodes.len());
+        site.console = run.rng.index(site.nodes().len());
     }
 
     for _ in 0..DRAWS_MAX {

@@ -15,7 +15,7 @@ use crate::operator::site::{SITE_NAMES, SITES, Site, SiteId, Start};
 
 pub(super) fn revert(run: &mut Run) -> Result<Step> {
     let any_site = run.pick_active_site();
-    let id = SITES.into_iter().find(|site| run.sites[*site].nodes.len() > 1).unwrap_or(any_site);
+    let id = SITES.into_iter().find(|site| run.sites[*site].nodes().len() > 1).unwrap_or(any_site);
     run.audit_and_pause()?;
     outages::part(run)?;
 

@@ -39,7 +39,7 @@ fn try_unconfirmed_delivery(run: &mut Run) -> Result<()> {
 /// A cluster redirects its peer to the nodes' own addresses, past the proxies. So the peer pauses replication too.
 fn switch_link_to_cluster(run: &Run, verb: &str) -> Result<()> {
     for (id, site) in run.sites.iter().enumerate() {
-        if site.nodes.len() > 1 {
+        if site.nodes().len() > 1 {
             run.sites[other(id)].roost(&format!("replication {verb} {}", site.name()))?;
         }
     }
@@ -105,7 +105,7 @@ pub(super) fn kill_node(run: &mut Run) -> Result<Step> {
 
     let site = run.pick_running_site();
     let site = &mut run.sites[site];
-    site.kill(run.rng.index(site.nodes.len()))?;
+    site.kill(run.rng.index(site.nodes().len()))?;
     site.start()?;
     Ok(Step::Taken)
 }

@@ -51,7 +51,7 @@ pub(super) fn restore_site(run: &mut Run) -> Result<Step> {
     }
     site.keys.start = backup.first_key;
 
-    if site.nodes.len() > 1 {
+    if site.nodes().len() > 1 {
         site.rebuild_state()?;
     }
     site.start()?;

@@ -61,7 +61,7 @@ fn run_copy(site: &mut Site) -> Result<()> {
         fs::rename(&volume, volume.with_extension("live"))?;
         fs::rename(volume.with_extension("trial"), &volume)?;
     }
-    if site.nodes.len() > 1 {
+    if site.nodes().len() > 1 {
         site.rebuild_state()?;
     }
 

@@ -4,10 +4,10 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use testkit::site::{Role, json_reply};
 use testkit::wait;
 
 use super::Run;
-use super::machine::{Role, reply};
 use crate::external::run_with;
 use crate::operator::site::PATIENCE;
 
@@ -55,7 +55,8 @@ fn join_unfit(run: &mut Run) -> Result<()> {
     let mut machine = run.new_machine(Role::Node)?;
     machine.lose_secret()?;
 
-    let process = machine.launch()?;
+    machine.launch()?;
+    let process = machine.process_mut()?;
     let exit = wait::until(PATIENCE, || process.poll_exit().transpose()).context("the unfit node runs")??;
     ensure!(exit.code() == Some(EXIT_CONFIG), "the unfit node ends with {exit}");
     run.wait_until_well()?;
@@ -111,13 +112,13 @@ fn change_settings(run: &mut Run, line: &str, quota: Option<u64>) -> Result<()> 
 }
 
 fn restart_if_needed(run: &mut Run) -> Result<()> {
-    if !run.console()?.persist("check")?.combined_output().contains("needs a restart") {
+    if !run.console()?.persist("check", "")?.combined_output().contains("needs a restart") {
         return Ok(());
     }
 
     let line = "cluster restart --yes";
     run.journal.note(format_args!("  roost {line}"));
-    let mut command = run.console()?.command(line)?;
+    let mut command = run.console()?.command(&format!("--json {line}"));
     let output = std::thread::scope(|scope| {
         let restart = scope.spawn(move || run_with(&mut command, b"", 4 * PATIENCE));
         let mut supervise = || run.members.iter_mut().try_for_each(|member| member.supervise());
@@ -125,7 +126,7 @@ fn restart_if_needed(run: &mut Run) -> Result<()> {
             .transpose()?;
         restart.join().map_err(|_| anyhow!("the command's thread has panicked"))?
     })?;
-    reply(line, &output).map(drop)
+    json_reply(line, &output).map(drop)
 }
 
 fn apply(run: &mut Run) -> Result<()> {
@@ -159,7 +160,7 @@ fn apply_bad(run: &mut Run) -> Result<()> {
     run.journal.note(format_args!("  apply {mistake}"));
 
     let (line, _) = prepare_settings(run, mistake)?;
-    let output = run.console()?.persist(&line)?;
+    let output = run.console()?.persist(&line, "")?;
     ensure!(
         output.status.code() == Some(EXIT_CONFIG),
         "settings: {}: {}",

@@ -127,7 +127,7 @@ pub(super) fn check_all_arrived(node: &Machine, acknowledged: &BTreeSet<String>)
 
     if wait::until(PATIENCE, || missing().ok().filter(BTreeSet::is_empty)).is_none() {
         let missing = missing()?;
-        ensure!(missing.is_empty(), "lost: {} lacks {missing:?}", node.dir.display());
+        ensure!(missing.is_empty(), "lost: {} lacks {missing:?}", node.directory.display());
     }
     Ok(())
 }

@@ -16,13 +16,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use testkit::process::chown_to_server;
+use testkit::site::{Role, passwd_file};
 use testkit::wait;
 
 use super::journal::Journal;
 use super::site::PATIENCE;
 use crate::rng::SeedRng;
 use bystanders::{Bystanders, USERS};
-use machine::{Machine, Role};
+use machine::Machine;
 
 /// An election and 1.1 times the lease take under 10 seconds. The rest is for a debug build on a busy machine.
 const FAILOVER_MAX: Duration = Duration::from_secs(20);
@@ -64,11 +65,10 @@ pub(super) fn operate(seed: u64, steps: u64, dir: &Path, journal: Journal) -> Re
 impl Run {
     fn start(seed: u64, dir: &Path, journal: Journal) -> Result<Self> {
         chown_to_server(dir)?;
-        let users: String = USERS.iter().map(|user| format!("{user}:{{PLAIN}}secret\n")).collect();
-        std::fs::write(dir.join("users"), users)?;
+        std::fs::write(dir.join("users"), passwd_file(&USERS))?;
 
         let mut first = Machine::new(&dir.join("m1"), Role::Node, journal.clone())?;
-        first.init(&dir.join("users"))?;
+        first.init()?;
         let mut peer = Machine::new(&dir.join("b1"), Role::Site, journal.clone())?;
         peer.join(&first)?;
         peer.start()?;
@@ -103,13 +103,7 @@ impl Run {
         self.members.push(machine);
         self.bystanders.use_nodes(self.nodes().map(|node| node.lmtp).collect());
 
-        let count = self.members.len();
-        let all_vote = || {
-            let status = self.console().ok()?.query("cluster status").ok()?;
-            let votes = |node: &&serde_json::Value| node["role"] == "voter" || node["role"] == "leader";
-            (status["nodes"].as_array()?.iter().filter(votes).count() == count).then_some(())
-        };
-        wait::until(PATIENCE, all_vote).context("the new member gets no vote")
+        self.console()?.wait_for_voters(self.members.len()).context("the new member gets no vote").map(drop)
     }
 
     /// The full nodes that run.
@@ -124,11 +118,11 @@ impl Run {
 
     fn wait_until_well(&mut self) -> Result<()> {
         for machine in [self.console()?, &self.peer] {
-            if wait::until(PATIENCE, || machine.query("check").ok()).is_none() {
-                machine.query("check")?;
+            if wait::until(PATIENCE, || machine.json("check").ok()).is_none() {
+                machine.json("check")?;
             }
         }
-        self.members.iter_mut().try_for_each(Machine::check_process)
+        self.members.iter_mut().try_for_each(|member| member.check_process())
     }
 
     /// The bystanders' accounts are spread over the nodes.

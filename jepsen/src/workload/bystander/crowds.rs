@@ -1,17 +1,18 @@
 //! Many logins or recipients at once.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::Range;
+use std::slice;
 
 use anyhow::{Context as _, ensure};
 use testkit::client::{Wire, in_parallel};
-use testkit::roost::{create_ca, issue_certificate};
+use testkit::site::member_keys;
 use testkit::wait;
 
 use super::{Clients, Scene, TIMEOUT, VICTIM, begin_login_as, command, login_reply};
 use crate::server::edge::Edge;
-use crate::server::{Ports, Server, roost_binary, user};
+use crate::server::{Ports, Server, user};
 
 const HASHED_USER: &str = "hashed@example.org";
 /// The bcrypt hash, at a cost of 11, of [`HASHED_PASSWORD`].
@@ -25,17 +26,12 @@ pub(super) fn login_storm(scene: &Scene) -> anyhow::Result<()> {
 }
 
 pub(super) fn start_with_certificates(server: &mut Server) -> anyhow::Result<()> {
-    let pki = server.dir().join("pki");
-    create_ca(&roost_binary()?, &pki)?;
-    issue_certificate(&roost_binary()?, &pki, "a", 1, Ipv4Addr::LOCALHOST)?;
-
-    let tls = "[cluster.tls]\nca = 'pki/ca.pem'\ncertificate = 'pki/a-1.pem'\nkey = 'pki/a-1.key'\n";
-    fs::write(server.config_path(), fs::read_to_string(server.config_path())? + tls)?;
+    server.add_certificates()?;
     server.restart()
 }
 
 pub(super) fn login_storm_at_edge(scene: &Scene) -> anyhow::Result<()> {
-    let member = format!("[[cluster.member]]\nid = 1\npeer = '{}'\n", scene.server.ports().peer);
+    let member = member_keys(slice::from_ref(scene.server.machine()));
     let edge = Edge::start(scene.server.dir(), "a", 1, &member)?;
     edge.wait_ready()?;
     storm(scene, edge.imap)

@@ -1,17 +1,17 @@
 //! One user's latency beside a greedy user, and the processor time that an edge adds.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
+use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use jepsen::server::edge::Edge;
-use jepsen::server::{Kind, Server, Setup, processor_time, resident_kib, roost_binary, user};
+use jepsen::server::{Kind, Server, Setup, processor_time, resident_kib, user};
 use jepsen::workload::session;
 use testkit::client::in_parallel;
+use testkit::site::member_keys;
 
 use crate::mail::{message, message_of_size};
 use crate::servers::{self, Format};
@@ -95,35 +95,11 @@ fn fair_shares(server: &Server) -> Result<()> {
     Ok(())
 }
 
-/// Runs `roost cluster pki` in a directory.
-pub(crate) fn pki(directory: &Path, words: &str) -> Result<()> {
-    let output = Command::new(roost_binary()?)
-        .args(["cluster", "pki"])
-        .args(words.split(' '))
-        .current_dir(directory)
-        .output()?;
-    ensure!(output.status.success(), "{output:?}");
-    Ok(())
-}
-
 fn edge_cost(server: &mut Server) -> Result<()> {
-    ["init pki", "issue pki --site a --node 1"].iter().try_for_each(|words| pki(server.dir(), words))?;
-    fs::write(
-        server.config_path(),
-        fs::read_to_string(server.config_path())?
-            + "[cluster.tls]\nca = 'pki/ca.pem'\ncertificate = 'pki/a-1.pem'\nkey = 'pki/a-1.key'\n",
-    )?;
+    server.add_certificates()?;
     let client = TlsClient::of(server)?;
-    let edge = Edge::start(
-        server.dir(),
-        "a",
-        1,
-        &format!(
-            "[[cluster.member]]\nid = 1\npeer = '{}'\n{}",
-            server.ports().peer,
-            tls::roost_section(server)
-        ),
-    )?;
+    let keys = member_keys(slice::from_ref(server.machine())) + &tls::roost_section(server);
+    let edge = Edge::start(server.dir(), "a", 1, &keys)?;
     edge.wait_ready()?;
     let used =
         || anyhow::Ok(processor_time(server.pid().context("not started")?)? + processor_time(edge.pid())?);

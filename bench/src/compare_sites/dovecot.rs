@@ -11,14 +11,14 @@ use jepsen::external::{ProgramOutput, find, run_with};
 use jepsen::hosts::{self, address};
 use jepsen::server::user;
 use testkit::dovecot::{self, Place, REPLICATOR, Setup, Userdb, Version};
-use testkit::process::{ServerProcess, chown_to_server};
+use testkit::process::chown_to_server;
 
 use super::pair::PairServer;
 
 pub(super) const PROGRAMS: [&str; 2] = ["dovecot", "doveadm"];
 const DOVEADM_PORT: u16 = 12345;
 const TIMEOUT: Duration = Duration::from_secs(600);
-const CONFIG: &str = "dovecot.conf";
+pub(super) const CONFIG: &str = "dovecot.conf";
 
 /// Returns the reason that Dovecot cannot run on this machine, if any.
 pub(super) fn missing() -> Option<String> {
@@ -29,7 +29,7 @@ pub(super) fn missing() -> Option<String> {
 
 pub(super) fn write(dir: &Path, ends: [&PairServer; 2], format: &str) -> anyhow::Result<()> {
     for (end, other) in [(ends[0], ends[1]), (ends[1], ends[0])] {
-        fs::write(end.dir.join(CONFIG), config(dir, (end, other), format)?)?;
+        fs::write(end.machine.path(CONFIG), config(dir, (end, other), format)?)?;
         chown_to_server(&end.mail())?;
     }
     Ok(())
@@ -51,14 +51,15 @@ fn config(dir: &Path, (end, other): (&PairServer, &PairServer), format: &str) ->
     Ok(format!("{}mail_location = {format}:~/{store}\n{replication}", setup.config()?))
 }
 
-pub(super) fn serve(end: &PairServer) -> anyhow::Result<ServerProcess> {
+pub(super) fn command(end: &PairServer) -> Command {
     let mut command = hosts::command(end.host, 0, Path::new(dovecot::BINARY));
-    dovecot::serve(command.current_dir(&end.dir).envs(environment(end)), &end.dir.join(CONFIG), &end.log())
+    command.current_dir(&end.machine.directory).envs(environment(end));
+    command
 }
 
 /// Gives each replica a distinct host name, which Dovecot requires. The namespaces share the machine's name.
 fn environment(end: &PairServer) -> [(&'static str, String); 2] {
-    ["DOVECOT_HOSTNAME", "DOVECOT_HOSTDOMAIN"].map(|name| (name, format!("{}.example.org", end.site)))
+    ["DOVECOT_HOSTNAME", "DOVECOT_HOSTDOMAIN"].map(|name| (name, format!("{}.example.org", end.machine.site)))
 }
 
 /// Triggers replication now. After a failure, the replicator would otherwise wait five minutes.
@@ -75,7 +76,7 @@ pub(super) fn compare(end: &PairServer, account: usize) -> anyhow::Result<Durati
 
 fn doveadm(end: &PairServer, words: &[&str]) -> anyhow::Result<ProgramOutput> {
     let mut command: Command = hosts::command(end.host, 0, Path::new("/usr/bin/doveadm"));
-    command.arg("-c").arg(end.dir.join(CONFIG)).args(words).envs(environment(end));
+    command.arg("-c").arg(end.machine.path(CONFIG)).args(words).envs(environment(end));
     let ran = run_with(&mut command, b"", TIMEOUT)?;
     ensure!(
         ran.status.success(),

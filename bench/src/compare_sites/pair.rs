@@ -4,15 +4,16 @@
 //! - A cut silently drops traffic between the two servers only. Clients can still reach both.
 //! - The Roost pair and the Dovecot pair use the same disk and the same network path from clients.
 
-use std::fs::{self};
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jepsen::hosts::network::Network;
-use jepsen::hosts::{HostNumber, address};
-use jepsen::server::{Kind, Ports, passwd_file};
-use testkit::process::{ServerProcess, tail_of};
+use jepsen::hosts::{self, HostNumber, address};
+use jepsen::server::{Kind, Ports, passwd_file, roost_binary};
+use testkit::process::{chown_to_server, tail_of};
+use testkit::site::{Listener, Machine, Site};
 
 use super::{dovecot, roost};
 
@@ -32,17 +33,31 @@ impl Pair {
         dir: &Path,
         accounts: usize,
     ) -> anyhow::Result<Self> {
-        let end = |site, host| PairServer { system, site, host, dir: dir.join(site), process: None };
-        let (a, b) = (end("a", first), end("b", first + 1));
-        for end in [&a, &b] {
-            fs::create_dir_all(end.mail())?;
-            fs::create_dir_all(end.state())?;
-        }
+        fs::create_dir_all(dir)?;
         fs::write(dir.join("users"), passwd_file(accounts))?;
-        match system {
-            Kind::Dovecot => dovecot::write(dir, [&a, &b], format)?,
-            Kind::Roost => roost::write(dir, [&a, &b], format)?,
+
+        let host = |machine: &Machine| first + HostNumber::from(machine.site == 'b');
+        let builder = Site::builder(roost_binary()?).directory(dir).listeners(&[]);
+        let builder = builder.adjust(|machine| place(machine, host(machine)));
+        let mut sites = match system {
+            Kind::Dovecot => builder.unconfigured(&[1, 1])?,
+            Kind::Roost => builder.keys(|_| roost::keys(format)).prepare(&[1, 1])?,
+        };
+
+        let [a, b] = [0, 1].map(|slot| {
+            let machine = sites[slot].nodes.remove(0);
+            PairServer { system, host: host(&machine), machine }
+        });
+        for path in [a.mail(), a.state(), b.mail(), b.state()] {
+            fs::create_dir_all(&path)?;
+            if system == Kind::Roost {
+                chown_to_server(&path)?;
+            }
         }
+        if system == Kind::Dovecot {
+            dovecot::write(dir, [&a, &b], format)?;
+        }
+
         let mut pair = Self { system, a, b, network: Arc::clone(network) };
         pair.a.start()?;
         pair.b.start()?;
@@ -74,56 +89,64 @@ impl Pair {
     }
 }
 
+/// Gives a machine a mail tree of its own, and the usual ports at the address of its host.
+fn place(machine: &mut Machine, host: HostNumber) {
+    machine.paths.mail = "mail".into();
+    machine.listeners = &[Listener::Imap, Listener::Lmtp, Listener::AdminHttp, Listener::Peer];
+
+    let at = |port: u16| SocketAddr::from((address(host), port));
+    machine.imap = at(143);
+    machine.lmtp = at(24);
+    machine.http = at(8080);
+    machine.peer = at(7001);
+}
+
 /// The server of one site.
 pub(super) struct PairServer {
     pub(super) system: Kind,
-    /// The site's name.
-    pub(super) site: &'static str,
     pub(super) host: HostNumber,
-    pub(super) dir: PathBuf,
-    process: Option<ServerProcess>,
+    pub(super) machine: Machine,
 }
 
 impl PairServer {
     /// The mail root.
     pub(super) fn mail(&self) -> PathBuf {
-        self.dir.join("mail")
+        self.machine.path("mail")
     }
 
     pub(super) fn state(&self) -> PathBuf {
-        self.dir.join("state")
+        self.machine.path("state")
     }
 
     pub(super) fn ports(&self) -> Ports {
-        let at = |port: u16| SocketAddr::from((address(self.host), port));
-        Ports {
-            imap: at(143),
-            pop3: at(110),
-            managesieve: at(4190),
-            lmtp: at(24),
-            imaps: at(993),
-            admin_http: at(8080),
-            peer: at(7001),
-        }
+        Ports::from(&self.machine)
     }
 
     /// Starts the server and waits until it is ready.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
-        let mut process = match self.system {
-            Kind::Dovecot => dovecot::serve(self)?,
-            Kind::Roost => roost::serve(self)?,
-        };
-        process.wait_until(|_| self.system.is_ready(self.ports()))?;
-        self.process = Some(process);
-        Ok(())
+        let dir = self.machine.directory.clone();
+        match self.system {
+            Kind::Dovecot => {
+                let mut command = dovecot::command(self);
+                self.machine.launch_with(|_, log| {
+                    testkit::dovecot::serve(&mut command, &dir.join(dovecot::CONFIG), log)
+                })?;
+            }
+            Kind::Roost => {
+                let mut command = hosts::command(self.host, 0, &self.machine.binary);
+                self.machine.launch_with(|config, log| {
+                    testkit::roost::serve(command.current_dir(dir), config, log)
+                })?;
+            }
+        }
+
+        let ports = self.ports();
+        self.machine.process_mut()?.wait_until(|_| self.system.is_ready(ports))
     }
 
     /// Stops the server with SIGTERM and waits for it to exit.
     pub(super) fn stop(&mut self) -> anyhow::Result<()> {
-        if let Some(mut process) = self.process.take() {
-            process.stop()?;
-        }
-        Ok(())
+        self.machine.process_mut()?.stop().map(drop)
     }
 
     /// Whether the account has a message on disk. Checking over IMAP would create the mailbox.
@@ -139,15 +162,10 @@ impl PairServer {
 
     /// Returns the log from byte offset `before`.
     pub(super) fn log_since(&self, before: usize) -> String {
-        let log = fs::read(self.log()).unwrap_or_default();
-        String::from_utf8_lossy(log.get(before..).unwrap_or_default()).into_owned()
-    }
-
-    pub(super) fn log(&self) -> PathBuf {
-        self.dir.join("log")
+        self.machine.log().get(before..).unwrap_or_default().to_owned()
     }
 
     pub(super) fn log_tail(&self) -> String {
-        tail_of(&self.log_since(0))
+        tail_of(&self.machine.log())
     }
 }

@@ -36,9 +36,7 @@ pub(crate) fn measure(place: &Path, only: &str, accounts: Option<u64>) -> Result
         let mut deployment = Deployment::start(place, kind, accounts)?;
         deployment.stop()?;
         for node in deployment.all_nodes() {
-            let config = fs::read_to_string(node.config_path())?;
-            let limits = format!("[limits]\naccount_memory = '{ACCOUNT_MEMORY}'\n");
-            fs::write(node.config_path(), config.replace("[limits]\n", &limits))?;
+            node.machine().set_keys(&format!("[limits]\naccount_memory = '{ACCOUNT_MEMORY}'"))?;
         }
         deployment.restart()?;
 

@@ -3,20 +3,20 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use jepsen::server::{Kind, Server, Setup, processor_time, resident_kib, roost_binary};
+use jepsen::server::{
+    Kind, LISTENERS, Server, Setup, processor_time, resident_kib, roost_binary, roost_keys, set_paths,
+};
+use tempfile::TempDir;
 use testkit::proxy::Proxy;
+use testkit::site::{Machine, Site, peer_keys};
 use testkit::socket::Endpoint;
 
 use super::link;
-use crate::isolation::pki;
 
 const SCRIPT: &str = "require \"fileinto\";\nif header :contains \"X-Spam\" \"yes\" { fileinto \"Junk\"; }\n";
-/// The position of a site is its slot.
-const SITES: [&str; 2] = ["a", "b"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeploymentKind {
@@ -30,38 +30,41 @@ pub(super) enum DeploymentKind {
     ThreeNodesAndPeer,
 }
 
-/// A node's place in a deployment.
-#[derive(Clone, Copy)]
-struct Member {
-    slot: usize,
-    id: usize,
-    peer: SocketAddr,
-}
-
 pub(super) struct Deployment {
     nodes: Vec<Server>,
     /// How many of the nodes are at the first site.
     local_count: usize,
     links: Vec<Proxy>,
+    /// It is dropped after the nodes.
+    _directory: TempDir,
 }
 
 /// Runs a command at a node, and returns its output.
 pub(super) fn run_at(node: &Server, words: &str) -> Result<Vec<u8>> {
-    let config = node.config_path();
-    let output = Command::new(roost_binary()?).arg("--config").arg(config).args(words.split(' ')).output()?;
+    let output = node.machine().command(words).output()?;
     ensure!(output.status.success(), "{output:?}");
     Ok(output.stdout)
 }
 
 impl DeploymentKind {
     /// The number of nodes at each site.
-    fn sizes(self) -> [usize; 2] {
+    fn sizes(self) -> &'static [usize] {
         match self {
-            Self::OneNode => [1, 0],
-            Self::ThreeNodes => [3, 0],
-            Self::TwoSites | Self::TwoAdjacentSites | Self::TwoSeparableSites => [1, 1],
-            Self::ThreeNodesAndPeer => [3, 1],
+            Self::OneNode => &[1],
+            Self::ThreeNodes => &[3],
+            Self::TwoSites | Self::TwoAdjacentSites | Self::TwoSeparableSites => &[1, 1],
+            Self::ThreeNodesAndPeer => &[3, 1],
         }
+    }
+
+    /// Lets `node` reach each node of the other site through a link of its own, if this kind has links.
+    fn connect(self, node: &Machine, other_slot: usize, other: &Site) -> Result<Vec<Proxy>> {
+        let links: Vec<Proxy> = other.nodes.iter().filter_map(|peer| self.link_towards(peer.peer)).collect();
+        if !links.is_empty() {
+            let addresses: Vec<_> = links.iter().map(Proxy::address).collect();
+            node.set_keys(&peer_keys(other_slot, &addresses))?;
+        }
+        Ok(links)
     }
 
     fn link_towards(self, peer: SocketAddr) -> Option<Proxy> {
@@ -80,43 +83,36 @@ impl Deployment {
     }
 
     pub(super) fn prepare(place: &Path, kind: DeploymentKind, users: usize) -> Result<Self> {
-        let mut nodes: Vec<Server> = Vec::new();
-        let mut members = Vec::new();
-        for (slot, size) in kind.sizes().into_iter().enumerate() {
-            for id in 1..=size {
-                let node = Server::prepare(Setup {
-                    users,
-                    place: Some(place.to_owned()),
-                    mail_root: nodes.first().filter(|_| slot == 0).map(Server::mail_root),
-                    limits: "connections = 11000\n".to_owned(),
-                    ..Setup::of(Kind::Roost)
-                })?;
-                members.push(Member { slot, id, peer: node.ports().peer });
-                nodes.push(node);
+        // `stores` removes directories with this prefix that an interrupted run has left.
+        let directory = tempfile::Builder::new().prefix("jepsen-").tempdir_in(place)?;
+        let script = directory.path().join("spam.sieve");
+        fs::write(&script, SCRIPT)?;
+
+        let setup = Setup {
+            users,
+            limits: "connections = 11000\n".to_owned(),
+            sections: format!("[quota]\nstorage = '10G'\n[sieve]\nbefore = [{script:?}]\n"),
+            ..Setup::of(Kind::Roost)
+        };
+        let sites = Site::builder(roost_binary()?)
+            .directory(directory.path())
+            .listeners(&LISTENERS)
+            .adjust(|machine| set_paths(machine, directory.path().join(format!("mail-{}", machine.site))))
+            .keys(|machine| roost_keys(machine, &setup))
+            .prepare(kind.sizes())?;
+
+        let mut links = Vec::new();
+        if let [a, b] = sites.as_slice() {
+            for (site, other_slot, other) in [(a, 1, b), (b, 0, a)] {
+                for node in &site.nodes {
+                    links.extend(kind.connect(node, other_slot, other)?);
+                }
             }
         }
 
-        let directory = nodes[0].dir();
-        let shown = directory.display();
-        fs::write(directory.join("spam.sieve"), SCRIPT)?;
-        pki(directory, "init pki")?;
-
-        let mut links = Vec::new();
-        for (node, own) in nodes.iter().zip(&members) {
-            let site = SITES[own.slot];
-            let id = own.id;
-            pki(directory, &format!("issue pki --site {site} --node {id}"))?;
-            let mut config = fs::read_to_string(node.config_path())?
-                .replace("id = 1\n", &format!("id = {id}\n"))
-                .replace("\"a1\"", &format!("\"{site}{id}\""))
-                .replace("site = \"a\"", &format!("site = \"{site}\""));
-            config += &format!(
-                "[quota]\nstorage = '10G'\n[sieve]\nbefore = ['{shown}/spam.sieve']\n[cluster.tls]\nca = '{shown}/pki/ca.pem'\n\
-                 certificate = '{shown}/pki/{site}-{id}.pem'\nkey = '{shown}/pki/{site}-{id}.key'\n"
-            );
-            fs::write(node.config_path(), config + &others_config(kind, *own, &members, &mut links))?;
-        }
-        Ok(Self { nodes, local_count: kind.sizes()[0], links })
+        let machines = sites.into_iter().flat_map(|site| site.nodes);
+        let nodes = machines.map(|machine| Server::on(machine, setup.clone())).collect::<Result<_>>()?;
+        Ok(Self { nodes, local_count: kind.sizes()[0], links, _directory: directory })
     }
 
     /// The nodes that clients use.
@@ -177,28 +173,4 @@ impl Deployment {
     pub(super) fn resident_mib(&self) -> Result<u64> {
         Ok(self.nodes.iter().filter_map(Server::pid).map(resident_kib).sum::<Result<u64>>()? / 1024)
     }
-}
-
-/// The sections that name the other members and the peer site. Adds the links that lead there to `links`.
-fn others_config(kind: DeploymentKind, own: Member, members: &[Member], links: &mut Vec<Proxy>) -> String {
-    let mut config = String::new();
-    let mut peers = Vec::new();
-    for Member { slot, id, peer } in members.iter().copied() {
-        if slot != own.slot {
-            let link = kind.link_towards(peer);
-            peers.push(link.as_ref().map_or(peer, Proxy::address).to_string());
-            links.extend(link);
-        } else if id != own.id {
-            config += &format!("[[cluster.member]]\nid = {id}\npeer = '{peer}'\n");
-        }
-    }
-
-    if !peers.is_empty() {
-        let slot = 1 - own.slot;
-        config += &format!(
-            "[replication]\nslot = {}\n[[replication.site]]\nname = '{}'\nslot = {slot}\npeers = {peers:?}\n",
-            own.slot, SITES[slot]
-        );
-    }
-    config
 }

@@ -5,7 +5,6 @@
 mod clients;
 mod usage;
 
-use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -76,9 +75,7 @@ fn add_jmap_and_backups(deployment: &Deployment) -> Result<Vec<Addresses>> {
     let mut nodes = Vec::new();
     for node in deployment.site() {
         let jmap = testkit::reserve_port();
-        let config = fs::read_to_string(node.config_path())?;
-        let config = config.replacen("[listen]\n", &format!("[listen]\njmap = ['{jmap}']\n"), 1);
-        fs::write(node.config_path(), format!("{config}[backup]\nto = '{}'\n", backups.display()))?;
+        node.machine().set_keys(&format!("[listen]\njmap = ['{jmap}']\n[backup]\nto = {backups:?}"))?;
         nodes.push(Addresses { ports: node.ports(), jmap });
     }
     Ok(nodes)
@@ -86,9 +83,7 @@ fn add_jmap_and_backups(deployment: &Deployment) -> Result<Vec<Addresses>> {
 
 /// The record of activity would take half a day to reach its default limit.
 fn limit_activity(node: &Server) -> Result<()> {
-    let config = fs::read_to_string(node.config_path())?;
-    let section = if config.contains("[log]\n") { config } else { config + "[log]\n" };
-    Ok(fs::write(node.config_path(), section.replacen("[log]\n", "[log]\nactivity = '1M'\n", 1))?)
+    node.machine().set_keys("[log]\nactivity = '1M'")
 }
 
 /// Does the operator's part, and prints each sample.

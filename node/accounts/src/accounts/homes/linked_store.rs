@@ -63,7 +63,7 @@ impl AccountFiles<'_> {
     }
 }
 
-/// The store that `path` links to, if [`Account::create_dbox`] has created it.
+/// The store that `path` links to, if [`AccountFiles::create_dbox`] has created it.
 pub(super) fn target(fs: &dyn Fs, path: &Path) -> Option<PathBuf> {
     let root = path.with_file_name(fs.read_link(path).ok()?);
     fs.exists(&root.join(MARKER)).ok()?.then_some(root)

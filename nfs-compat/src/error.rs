@@ -59,9 +59,12 @@ impl Error {
         self.kind == ErrorKind::Exists
     }
 
-    /// True if a link failed where a copy can succeed: the file is on another filesystem, or has another owner.
+    /// True if a link failed where a copy can succeed: the file is on another filesystem, has another owner, or has as
+    /// many names as it can have. Some filesystems report the last as a lack of space.
     pub fn needs_copy(&self) -> bool {
-        self.kind == ErrorKind::NotPermitted || self.source.kind() == std::io::ErrorKind::CrossesDevices
+        use std::io::ErrorKind::{CrossesDevices, TooManyLinks};
+        matches!(self.kind, ErrorKind::NotPermitted | ErrorKind::NoSpace)
+            || matches!(self.source.kind(), CrossesDevices | TooManyLinks)
     }
 
     /// True if freeing space would fix the error.

@@ -114,7 +114,7 @@ impl Spooled {
         self.sync(&mut held, |file| fs.sync_linked(file, to))
     }
 
-    /// Writes and syncs a copy of the file, for a store that is on another filesystem or belongs to another uid.
+    /// Writes and syncs a copy of the file, for a store that cannot link it.
     pub(crate) fn copy(&self, fs: &dyn Fs, to: &Path, modified: Option<SystemTime>) -> Result<()> {
         self.spill_to_file()?;
         let file = fs.create_unique(to)?;

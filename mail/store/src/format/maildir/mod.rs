@@ -317,9 +317,9 @@ impl BodyStore for Maildir {
                 Ok(()) => date.map_or(Ok(()), |date| self.fs.set_modified(&to, unix_time(date))),
             },
             Source::Body { body, date } => self.write_body(&to, body, unix_time(date)),
-            Source::File(path) => self.fs.link(path, &to),
+            Source::File(path) => nfs_compat::link_or_copy(&*self.fs, path, &to),
             Source::Message { mailbox, base } => {
-                self.with_body_path(mailbox, base, |from| self.fs.link(from, &to))
+                self.with_body_path(mailbox, base, |from| nfs_compat::link_or_copy(&*self.fs, from, &to))
             }
         }
     }

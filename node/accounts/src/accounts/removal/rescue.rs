@@ -167,7 +167,7 @@ impl<'a> Rescue<'a> {
                 continue;
             };
             let message = self.describe(message, &body);
-            fs.link(body.durable_path()?, &transfer.body_path(&message))?;
+            nfs_compat::link_or_copy(fs, body.durable_path()?, &transfer.body_path(&message))?;
             queued.push(message);
         }
         transfer.submit(fs, account.shared.directory.root(), target, &queued)

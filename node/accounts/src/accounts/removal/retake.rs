@@ -131,7 +131,7 @@ impl Account {
                 message.mailbox = self.shared.storage.name_escape.shown(message.mailbox);
             }
 
-            self.shared.fs.link(body.durable_path()?, &transfer.body_path(&message))?;
+            nfs_compat::link_or_copy(&*self.shared.fs, body.durable_path()?, &transfer.body_path(&message))?;
             queued.push(message);
         }
         Ok(queued)

@@ -8,7 +8,7 @@ use model::UidValidity;
 use model::state::Mailbox;
 use store::dovecot::{LegacyMailbox, LegacyStore, MboxFile, MboxFingerprint};
 use store::format::convert::StoreType;
-use store::format::maildir::{directory_of, linked_inbox};
+use store::format::maildir::{directories_of, linked_inbox};
 use store::strays::{Stray, StraySearch};
 
 use crate::owner::admin::acl_files;
@@ -83,7 +83,7 @@ impl LeftOutCheck {
         if format.store_type() == StoreType::Maildir {
             let served = shown.mailboxes.iter().filter(|(_, entry)| entry.view.is_some());
             search.maildirs.extend(linked_inbox(&**fs, home.maildir()));
-            search.maildirs.extend(served.map(|(name, _)| directory_of(home.tree(), name)));
+            search.maildirs.extend(served.flat_map(|(name, _)| directories_of(home.tree(), name)));
         } else {
             search.converted = store::format::convert::converted_names(&**fs, home).unwrap_or_default();
         }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use model::state::Mailbox;
 use model::{EntryId, MailboxId};
-use store::format::maildir::{base_epoch, directory_of};
+use store::format::maildir::{base_epoch, directories_of, directory_of};
 use store::format::{FoundMailbox, ObservedFile};
 
 use crate::api::Refused;
@@ -110,9 +110,9 @@ impl Owner {
         let names = self.image.view_builder.names(state);
         let mut in_place = HashSet::new();
         let is_right = |found: &FoundMailbox| match found.id.map(|id| (id, names.name_of(id))) {
-            // A name that Maildir++ cannot represent is stored under a different directory name.
+            // A name that Maildir++ or the filesystem cannot have is stored under a different directory name.
             Some((id, Some(name))) => {
-                (*name == found.name || directory_of(tree, name) == directory_of(tree, &found.name))
+                (*name == found.name || directories_of(tree, name).contains(&directory_of(tree, &found.name)))
                     && in_place.insert(id)
             }
             Some((id, None)) => state.mailbox(id).is_none_or(Mailbox::is_live),

@@ -177,7 +177,9 @@ impl Owner {
     pub(crate) fn maildir_of(&mut self, id: MailboxId) -> PathBuf {
         let name = self.image.view_builder.name_of(&self.image.state, id);
         let tree = self.setup.home.tree();
-        name.map_or_else(|| tree.root.to_owned(), |name| directory_of(tree, &name))
+        let Some(name) = name else { return tree.root.to_owned() };
+        let found = self.setup.format.maildir().and_then(|maildir| maildir.found_directory(&name).ok());
+        found.unwrap_or_else(|| directory_of(tree, &name))
     }
 
     /// A shell pattern for a message file, whose subdirectory and suffix change with its flags.

@@ -6,7 +6,7 @@
 //! - The id is removed last, so an interrupted call is repeated.
 
 use std::collections::HashSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,10 +77,6 @@ impl Maildir {
 
         self.fs.unlink(&directory.join(layout::ID_FILE))?;
         self.fs.sync_dir(&directory)
-    }
-
-    fn found_directory(&self, name: &MailboxName) -> Result<PathBuf> {
-        layout::legacy_path(&*self.fs, self.tree(), name)
     }
 
     fn rename_messages(&self, directory: &Path, now_unix_us: u64) -> Result<()> {

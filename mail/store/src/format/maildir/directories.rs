@@ -83,6 +83,23 @@ impl Maildir {
         Ok(mailboxes)
     }
 
+    /// Where the mailbox of this name is, or would be.
+    pub fn found_directory(&self, name: &MailboxName) -> Result<PathBuf> {
+        let substitute = self.reserved.lock().get(name).cloned();
+        substitute.map_or_else(|| layout::legacy_path(&*self.fs, self.tree(), name), Ok)
+    }
+
+    /// Where a mailbox of this name is to go.
+    fn choose_directory(&self, name: &MailboxName) -> Result<PathBuf> {
+        let directory = layout::usable_path(&*self.fs, self.tree(), name)?;
+        if directory == layout::path(self.tree(), name) {
+            self.reserved.lock().remove(name);
+        } else {
+            self.reserved.lock().insert(name.clone(), directory.clone());
+        }
+        Ok(directory)
+    }
+
     /// The mailbox that is read from this directory.
     fn mailbox_in(&self, directory: &Path) -> Option<MailboxId> {
         let known: Vec<_> =
@@ -236,8 +253,12 @@ impl Maildir {
                     None
                 }
                 Some((_, directory)) => {
-                    let aside = self.rename_mailbox(*id, &directory, name, now_unix_s)?;
-                    self.remember(*id, name.clone(), layout::path(self.tree(), name));
+                    let mut to = layout::path(self.tree(), name);
+                    if to != directory {
+                        to = self.choose_directory(name)?;
+                    }
+                    let aside = self.rename_mailbox(*id, &directory, name, to.clone(), now_unix_s)?;
+                    self.remember(*id, name.clone(), to);
                     aside
                 }
                 None => {
@@ -283,9 +304,9 @@ impl Maildir {
         id: MailboxId,
         from: &Path,
         name: &MailboxName,
+        to: PathBuf,
         now_unix_s: i64,
     ) -> Result<Option<(MailboxId, PathBuf)>> {
-        let to = layout::path(self.tree(), name);
         if name.is_inbox() {
             // INBOX is always the root. Its contents were moved into a folder externally, so that folder
             // becomes a separate mailbox.
@@ -327,10 +348,10 @@ impl Maildir {
     /// Creates a mailbox's directory. If another mailbox's directory is in the way, moves that aside and
     /// returns it.
     fn create_mailbox(&self, id: MailboxId, name: &MailboxName) -> Result<Option<(MailboxId, PathBuf)>> {
-        let to = layout::path(self.tree(), name);
+        let to = self.choose_directory(name)?;
         let theirs = layout::read_id(&*self.fs, &to)?.filter(|theirs| *theirs != id);
         let aside = if theirs.is_some() && !name.is_inbox() { Some(self.move_aside(&to, id)?) } else { None };
-        let directory = layout::create(&*self.fs, self.tree(), name, id)?;
+        let directory = layout::create(&*self.fs, self.tree(), name, id, to)?;
         // The cached state describes the old directory.
         self.mailboxes.lock().remove(&id);
         self.remember(id, name.clone(), directory);

@@ -113,6 +113,29 @@ pub fn path(Tree { root, escape }: Tree<'_>, name: &MailboxName) -> PathBuf {
     }
 }
 
+/// Like [`path`], but gives the substitute directory if the filesystem keeps the regular name for itself, as some do with
+/// `.snap` or `.snapshot`. Such a directory exists, but is not listed.
+pub fn usable_path(fs: &dyn Fs, tree: Tree<'_>, name: &MailboxName) -> Result<PathBuf> {
+    let regular = path(tree, name);
+    if name.is_inbox() || !fs.exists(&regular)? {
+        return Ok(regular);
+    }
+
+    // A cached listing could lack what another host has just created.
+    fs.fresh_dir_metadata(tree.root)?;
+    let is_listed = fs.read_dir(tree.root)?.iter().any(|entry| regular.file_name() == Some(&entry.name));
+    Ok(if is_listed { regular } else { substitute_path(tree, name) })
+}
+
+/// The directories that a mailbox may be in: its regular one, and its substitute.
+pub fn possible_paths(tree: Tree<'_>, name: &MailboxName) -> [PathBuf; 2] {
+    [path(tree, name), substitute_path(tree, name)]
+}
+
+fn substitute_path(tree: Tree<'_>, name: &MailboxName) -> PathBuf {
+    tree.root.join(substitute_directory(name))
+}
+
 /// Returns the directory path of a mailbox created by another program, which may have used a UTF-8 name.
 pub(super) fn legacy_path(fs: &dyn Fs, tree: Tree<'_>, name: &MailboxName) -> Result<PathBuf> {
     let directory = path(tree, name);
@@ -250,10 +273,15 @@ pub(super) fn write_id(fs: &dyn Fs, directory: &Path, id: MailboxId) -> Result<(
 }
 
 /// Durably creates the missing parts of a mailbox directory, keeping existing contents.
-pub(super) fn create(fs: &dyn Fs, tree: Tree<'_>, name: &MailboxName, id: MailboxId) -> Result<PathBuf> {
-    let directory = path(tree, name);
+pub(super) fn create(
+    fs: &dyn Fs,
+    tree: Tree<'_>,
+    name: &MailboxName,
+    id: MailboxId,
+    directory: PathBuf,
+) -> Result<PathBuf> {
     let former = legacy_path(fs, tree, name)?;
-    if former != directory {
+    if former != path(tree, name) {
         fs.rename(&former, &directory)?;
         fs.sync_dir(tree.root)?;
     }

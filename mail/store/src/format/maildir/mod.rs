@@ -49,7 +49,10 @@ mod repair;
 mod saved_times;
 
 pub use filename::{arrival_order, base_epoch, named_size, named_wire_size};
-pub use layout::{ID_FILE, Tree, edited_acl_file, linked_inbox, path as directory_of};
+pub use layout::{
+    ID_FILE, Tree, edited_acl_file, linked_inbox, path as directory_of, possible_paths as directories_of,
+    usable_path as usable_directory_of,
+};
 pub use lists::UidlistLine;
 pub use name_escape::NameEscape;
 pub use saved_times::{DirectoryTimes, RootTime};
@@ -74,6 +77,8 @@ pub struct Maildir {
     found: Mutex<Option<RootListing>>,
     /// The mailboxes as last reconciled. `None` initially and after a failure.
     reconciled: Mutex<Option<HashMap<MailboxId, MailboxName>>>,
+    /// The names that the filesystem was found to reserve, with the directories that are used instead.
+    reserved: Mutex<HashMap<MailboxName, PathBuf>>,
     /// Mailboxes that we are changing ([`ExternalChanges::end_changes`]).
     changing: Mutex<HashSet<MailboxId>>,
     /// Mailboxes with unsynced links in `tmp`.
@@ -92,6 +97,7 @@ impl Maildir {
             mailboxes: Mutex::default(),
             found: Mutex::default(),
             reconciled: Mutex::default(),
+            reserved: Mutex::default(),
             changing: Mutex::default(),
             linked: Mutex::default(),
             keywords: Mutex::new(Arc::from([])),
@@ -295,7 +301,7 @@ impl MailboxDirectories for Maildir {
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
         *self.found.lock() = None;
-        let directory = layout::create(&*self.fs, self.tree(), found, id)?;
+        let directory = layout::create(&*self.fs, self.tree(), found, id, layout::path(self.tree(), found))?;
         self.remember(id, found.clone(), directory);
         Ok(())
     }
@@ -586,19 +592,19 @@ impl ExternalChanges for Maildir {
 
 impl LegacySource for Maildir {
     fn legacy_lists(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
-        let directory = layout::legacy_path(&*self.fs, self.tree(), mailbox)?;
+        let directory = self.found_directory(mailbox)?;
         let name = directory.join(lists::UIDLIST).display().to_string();
         Ok(lists::read_uidlist(&*self.fs, &directory, &name)?.into())
     }
 
     fn legacy_metadata(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
-        let directory = layout::legacy_path(&*self.fs, self.tree(), mailbox)?;
+        let directory = self.found_directory(mailbox)?;
         let below = directory.strip_prefix(&self.root).unwrap_or(&directory).display().to_string();
         dovecot::lists::of_maildir(&*self.fs, &self.root, below, mailbox)
     }
 
     fn legacy_status(&self, mailbox: &MailboxName) -> Result<Option<LegacyStatus>> {
-        dovecot::lists::status(&*self.fs, &layout::legacy_path(&*self.fs, self.tree(), mailbox)?)
+        dovecot::lists::status(&*self.fs, &self.found_directory(mailbox)?)
     }
 
     fn legacy_subscriptions(&self) -> Result<Vec<MailboxName>> {
@@ -609,7 +615,7 @@ impl LegacySource for Maildir {
     }
 
     fn legacy_acl(&self, mailbox: &MailboxName) -> Result<LegacyAcl> {
-        LegacyAcl::of_directory(&*self.fs, &layout::legacy_path(&*self.fs, self.tree(), mailbox)?)
+        LegacyAcl::of_directory(&*self.fs, &self.found_directory(mailbox)?)
     }
 }
 

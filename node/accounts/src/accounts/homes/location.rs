@@ -168,7 +168,9 @@ impl Account {
     ) -> nfs_compat::Result<Option<std::path::PathBuf>> {
         let home = Home::recognise(&*self.fs, self.home())?.with_storage(self.files().storage_options()?);
         let is_maildir = self.fs.exists(&home.maildir().join("cur"))?;
-        Ok(is_maildir.then(|| store::format::maildir::directory_of(home.tree(), mailbox)))
+        is_maildir
+            .then(|| store::format::maildir::usable_directory_of(&*self.fs, home.tree(), mailbox))
+            .transpose()
     }
 
     /// Whether the account has never had mail and its location now names a different store. Otherwise warns

@@ -25,7 +25,7 @@ use crate::frontend::adopted_subscriptions::PassOnSubscriptions;
 use crate::pool::Pool;
 use crate::rebalance::Balance;
 use crate::rebalance::drain_idle::TransferIdleBuckets;
-use crate::rebalance::evacuate::Evacuate;
+use crate::rebalance::evacuate::{Evacuate, ProbeWithOthers};
 use crate::rebalance::handover::StartHandovers;
 use crate::relay::ProbeRelay;
 use crate::time::ClockStepDetector;
@@ -59,6 +59,7 @@ pub(super) fn start(
     if node.balances {
         jobs.start(Balance::new(locking.clone(), Arc::clone(&node.metrics)));
         jobs.start(LogCluster::new(locking.clone()));
+        jobs.start(ProbeWithOthers::new(locking.clone(), Arc::clone(&node.volume)));
         jobs.start(Evacuate {
             locking: locking.clone(),
             volume: Arc::clone(&node.volume),

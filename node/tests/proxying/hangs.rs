@@ -14,20 +14,20 @@ use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, message};
 /// Time limit for a response while the volume is suspended. No client should wait for the disk.
 const AT_ONCE: Duration = Duration::from_secs(2);
 
-fn node() -> (InProcessNode, FaultyVolume) {
+pub(crate) fn node() -> (InProcessNode, FaultyVolume) {
     let mut volume = None;
     let node = InProcessNode::alone_on(|root| Arc::new(volume.insert(FaultyVolume::new(root)).clone()));
     (node, volume.unwrap())
 }
 
-fn mta(node: &InProcessNode) -> Client {
+pub(crate) fn mta(node: &InProcessNode) -> Client {
     let mut mta = node.client("lmtp");
     mta.read_reply("220 ");
     mta.command("LHLO mta", "250 ");
     mta
 }
 
-fn selected(node: &InProcessNode, user: &str) -> Client {
+pub(crate) fn selected(node: &InProcessNode, user: &str) -> Client {
     let mut client = node.imap(user);
     client.command("a SELECT INBOX", "a OK ");
     client
@@ -186,6 +186,50 @@ fn no_account_moves_when_the_volume_hangs_on_every_node() {
     mounts.iter().for_each(FaultyVolume::resume);
     eventually("a volume that answers", || site.node(2).running().ready().is_ok());
     client.command("c STORE 1:* +FLAGS (\\Seen)", "c OK ");
+}
+
+#[test]
+fn a_node_whose_mount_fails_hands_its_accounts_over_and_later_takes_its_share_again() {
+    let (site, mounts) = site_on_mounts();
+    site.assign(ADA, 2);
+    let mut mta = mta(site.node(1));
+    assert!(send(&mut mta, ADA, &message("one", 100)).starts_with("250 "));
+    let mut client = selected(site.node(1), ADA);
+    client.command("b IDLE", "+ ");
+
+    mounts[1].set_read_only(true);
+    assert!(send(&mut mta, ADA, &message("two", 100)).starts_with("451 "));
+    eventually("another owner", || {
+        ![BucketOwner::Unowned, BucketOwner::Node(NodeId(2))].contains(&site.owner(1, ADA))
+    });
+    eventually("a delivery", || send(&mut mta, ADA, &message("two", 100)).starts_with("250 "));
+    client.read_reply("* 2 EXISTS");
+
+    mounts[1].set_read_only(false);
+    eventually("a node that takes its share", || {
+        let nodes = site.node(1).running().locking.nodes();
+        nodes.iter().any(|node| node.id.0 == 2 && node.weight > 0 && node.buckets > 0)
+    });
+}
+
+/// Without a reason to probe, the other nodes would take the accounts and fail too.
+#[test]
+fn all_nodes_stop_taking_accounts_when_one_finds_the_file_server_read_only() {
+    let (site, mounts) = site_on_mounts();
+    site.assign(ADA, 2);
+    let mut mta = mta(site.node(2));
+    assert!(send(&mut mta, ADA, &message("one", 100)).starts_with("250 "));
+    let owner = site.owner(2, ADA);
+
+    mounts.iter().for_each(|mount| mount.set_read_only(true));
+    assert!(send(&mut mta, ADA, &message("two", 100)).starts_with("451 "));
+    eventually("nodes that say that they can't serve", || {
+        site.node(1).running().locking.nodes().iter().all(|node| node.weight == 0)
+    });
+    assert_eq!(site.owner(2, ADA), owner);
+
+    mounts.iter().for_each(|mount| mount.set_read_only(false));
+    eventually("a delivery", || send(&mut mta, ADA, &message("two", 100)).starts_with("250 "));
 }
 
 #[test]

@@ -39,7 +39,7 @@ struct VolumeMonitorState {
     /// When the outstanding probe started.
     probing_since: Option<Instant>,
     /// Why the last write probe failed.
-    failure: Option<String>,
+    failure: Option<WriteFailure>,
     /// True if a regular write has failed since the last write probe.
     write_failed: bool,
     space: Option<Space>,
@@ -47,11 +47,26 @@ struct VolumeMonitorState {
     is_probed: bool,
 }
 
+/// Why a test write has failed.
+struct WriteFailure {
+    why: String,
+    /// A volume is full for all nodes. Any other failure may be that of this node's mount.
+    is_full: bool,
+}
+
+impl From<nfs_compat::Error> for WriteFailure {
+    fn from(error: nfs_compat::Error) -> Self {
+        Self { why: error.to_string(), is_full: error.is_full() }
+    }
+}
+
 /// The health of the mail volume, as of the last probe.
 #[derive(Default)]
 pub struct VolumeMonitor {
     seen: Mutex<VolumeMonitorState>,
     suspended: watch::Sender<bool>,
+    /// True while the volume is suspended, or fails in a way that it may not on other nodes.
+    unusable: watch::Sender<bool>,
     /// True while work in progress on the volume is abandoned.
     abandoned: watch::Sender<bool>,
     stalls: AtomicU64,
@@ -63,7 +78,7 @@ pub struct VolumeMonitor {
 struct VolumeProbeResult {
     space: nfs_compat::Result<Space>,
     /// The result of the test write, or `None` if there was none.
-    writes: Option<Result<(), String>>,
+    writes: Option<Result<(), WriteFailure>>,
     /// The NFS mount's counters. Only write probes look them up.
     wire: Option<NfsMount>,
 }
@@ -83,6 +98,17 @@ impl VolumeMonitor {
     pub async fn wait_available(&self) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.suspended.subscribe().wait_for(|suspended| !*suspended).await;
+    }
+
+    /// Waits until the volume hangs, or rejects writes although it is not full.
+    pub async fn wait_unusable(&self) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.unusable.subscribe().wait_for(|unusable| *unusable).await;
+    }
+
+    pub async fn wait_usable(&self) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.unusable.subscribe().wait_for(|unusable| !*unusable).await;
     }
 
     /// Ends the waits for work in progress, because other nodes are taking over the accounts. Lasts until the
@@ -106,7 +132,7 @@ impl VolumeMonitor {
             let hangs_s = now.saturating_duration_since(since).as_secs();
             return Some(format!("the mail volume has not answered for {hangs_s} s"));
         }
-        seen.failure.as_ref().map(|why| format!("the mail volume rejects writes: {why}"))
+        seen.failure.as_ref().map(|failure| format!("the mail volume rejects writes: {}", failure.why))
     }
 
     /// Whether [`Self::failure`] rests on a test write.
@@ -145,6 +171,7 @@ impl VolumeMonitor {
                  need it are refused until it answers; sessions stay connected"
             );
             self.suspended.send_replace(true);
+            self.unusable.send_replace(true);
         }
     }
 
@@ -161,7 +188,7 @@ impl VolumeMonitor {
             if writes.is_err() != seen.failure.is_some() {
                 match &writes {
                     Ok(()) => tracing::info!("the mail volume accepts writes again"),
-                    Err(why) => tracing::error!("the mail volume rejects writes: {why}"),
+                    Err(failure) => tracing::error!("the mail volume rejects writes: {}", failure.why),
                 }
             }
             seen.failure = writes.err();
@@ -169,6 +196,7 @@ impl VolumeMonitor {
             seen.is_probed = true;
             self.reconnects.set_mount(found.wire);
         }
+        self.unusable.send_replace(seen.failure.as_ref().is_some_and(|failure| !failure.is_full));
         drop(seen);
 
         self.abandoned.send_replace(false);
@@ -261,14 +289,15 @@ async fn await_probe(watch: &VolumeMonitor, mut answer: oneshot::Receiver<Volume
 }
 
 /// Writes a test message to the spool. Dropping it removes the file.
-fn probe_write(fs: &dyn Fs, root: &Path, spool: &Spool) -> Result<(), String> {
+fn probe_write(fs: &dyn Fs, root: &Path, spool: &Spool) -> Result<(), WriteFailure> {
     // A write into the bare mount point would prove nothing.
-    fs.metadata(&store::paths::superblock(root))
-        .map_err(|error| format!("it may not be mounted: {error}"))?;
+    if let Err(error) = fs.metadata(&store::paths::superblock(root)) {
+        return Err(WriteFailure { why: format!("it may not be mounted: {error}"), is_full: false });
+    }
 
     let mut incoming = spool.begin();
-    incoming.write(PROBE_TEXT).map_err(|error| error.to_string())?;
-    incoming.finish().map(drop).map_err(|error| error.to_string())
+    incoming.write(PROBE_TEXT)?;
+    Ok(incoming.finish().map(drop)?)
 }
 
 #[cfg(test)]
@@ -278,7 +307,19 @@ mod tests {
     const SPACE: Space = Space { available_bytes: 7, total_bytes: 9 };
 
     fn found(writes: Result<(), String>) -> VolumeProbeResult {
+        let writes = writes.map_err(|why| WriteFailure { is_full: why == "disk full", why });
         VolumeProbeResult { space: Ok(SPACE), writes: Some(writes), wire: None }
+    }
+
+    #[test]
+    fn a_failing_volume_is_unusable_but_a_full_one_is_not() {
+        let watch = VolumeMonitor::default();
+        for (writes, is_unusable) in
+            [(Err("stale".into()), true), (Err("disk full".into()), false), (Ok(()), false)]
+        {
+            watch.finish(found(writes));
+            assert_eq!(*watch.unusable.borrow(), is_unusable);
+        }
     }
 
     #[test]

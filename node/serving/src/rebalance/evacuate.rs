@@ -1,7 +1,7 @@
-//! Releases a node's accounts when the mail volume hangs for this node but not for others.
+//! Releases a node's accounts when the mail volume hangs or fails for this node but not for others.
 //!
-//! A node with a suspended volume sets its weight to 0, so that it gets no buckets. It then gives the other
-//! nodes time to detect a hang too. After that, any node with a positive weight has a working volume. If the
+//! A node with an unusable volume sets its weight to 0, so that it gets no buckets. That makes the other nodes
+//! test their own mounts, and it gives them the time to do so. After that, any node with a positive weight has a working volume. If the
 //! file server itself has failed, all weights are 0 and nothing moves.
 //!
 //! Invariants:
@@ -9,12 +9,13 @@
 //! - Volume I/O in progress is abandoned. Its epoch has ended, so it is harmless however late it completes
 //!   (L-FN1). Callers get an unknown outcome.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use jobs::{Job, Next, Trigger};
-use locking::Locking;
+use locking::{Locking, NodeId};
 
 use crate::volume::monitor::{HANGS_S, VolumeMonitor};
 
@@ -22,7 +23,7 @@ use crate::volume::monitor::{HANGS_S, VolumeMonitor};
 const DETECTION_WAIT: Duration = Duration::from_secs(HANGS_S as u64 + 1);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reacts to volume suspensions on a node of a multi-node site.
+/// Reacts to an unusable volume on a node of a multi-node site.
 pub struct Evacuate {
     pub locking: Locking,
     pub volume: Arc<VolumeMonitor>,
@@ -32,7 +33,7 @@ pub struct Evacuate {
 #[async_trait]
 impl Job for Evacuate {
     fn name(&self) -> String {
-        "give accounts away while the volume hangs".into()
+        "give accounts away while the volume is unusable".into()
     }
 
     fn trigger(&self) -> Trigger {
@@ -41,13 +42,47 @@ impl Job for Evacuate {
 
     async fn step(&mut self) -> anyhow::Result<Next> {
         let Self { locking, volume, weight } = &*self;
-        volume.wait_suspended().await;
+        volume.wait_unusable().await;
         locking.set_weight(0);
         tokio::select! {
-            () = volume.wait_available() => {}
-            () = release_buckets(locking, volume) => volume.wait_available().await,
+            () = volume.wait_usable() => {}
+            () = release_buckets(locking, volume) => volume.wait_usable().await,
         }
         locking.set_weight(*weight);
+        Ok(Next::OnTrigger)
+    }
+}
+
+/// Tests a write as soon as another node stops taking buckets. An idle node would otherwise do so only minutes later.
+pub struct ProbeWithOthers {
+    locking: Locking,
+    volume: Arc<VolumeMonitor>,
+    weightless: BTreeSet<NodeId>,
+}
+
+impl ProbeWithOthers {
+    pub fn new(locking: Locking, volume: Arc<VolumeMonitor>) -> Self {
+        Self { locking, volume, weightless: BTreeSet::new() }
+    }
+}
+
+#[async_trait]
+impl Job for ProbeWithOthers {
+    fn name(&self) -> String {
+        "test the volume when another node cannot use it".into()
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::every(POLL_INTERVAL)
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        let nodes = self.locking.nodes().into_iter();
+        let weightless: BTreeSet<_> = nodes.filter(|node| node.weight == 0).map(|node| node.id).collect();
+        if !weightless.is_subset(&self.weightless) {
+            self.volume.report_write_failure();
+        }
+        self.weightless = weightless;
         Ok(Next::OnTrigger)
     }
 }
@@ -59,8 +94,8 @@ async fn release_buckets(locking: &Locking, volume: &VolumeMonitor) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     tracing::error!(
-        "the mail volume does not answer this node, but it answers others: they take over its accounts. Look at this node's \
-         network and mount; it takes its share again when the volume answers"
+        "this node cannot use the mail volume, but others can: they take over its accounts. Look at this node's \
+         network and mount; it takes its share again when the volume works"
     );
     locking.abandon_buckets().await;
     volume.abandon();

@@ -146,7 +146,7 @@ const NFS: [Rule; 16] = [
     },
 ];
 
-const ANY: [Rule; 5] = [
+const ANY: [Rule; 6] = [
     Rule {
         applies: |mount| mount.has("ro"),
         severity: Severity::Refuse,
@@ -167,6 +167,13 @@ const ANY: [Rule; 5] = [
         code: "barrier",
         what: "without barriers a sync does not reach the disk, and a power cut loses acknowledged mail",
         change: "mount without `nobarrier` and `barrier=0`",
+    },
+    Rule {
+        applies: |mount| mount.kind == "ocfs2" && mount.value("barrier").is_none(),
+        severity: Severity::Refuse,
+        code: "barrier",
+        what: "OCFS2 has no barriers by default, so a sync does not reach the disk, and a power cut loses acknowledged mail",
+        change: "mount with `barrier=1`",
     },
     Rule {
         applies: |mount| matches!(mount.kind.as_str(), "cifs" | "smb3" | "smbfs"),
@@ -286,6 +293,8 @@ mod tests {
         assert_eq!(codes("ext4", "soft,nocto"), []);
         assert_eq!(codes("ext4", "barrier=0"), [(Refuse, "barrier")]);
         assert_eq!(codes("xfs", "nobarrier,ro"), [(Refuse, "ro"), (Refuse, "barrier")]);
+        assert_eq!(codes("ocfs2", "heartbeat=local,data=ordered"), [(Refuse, "barrier")]);
+        assert_eq!(codes("ocfs2", "heartbeat=local,data=ordered,barrier=1"), []);
         assert_eq!(codes("tmpfs", "size=1g"), [(Warn, "memory")]);
         assert_eq!(codes("cifs", "vers=3.1.1,soft"), [(Warn, "smb")]);
         assert_eq!(codes("fuse.glusterfs", "user_id=0"), [(Warn, "fuse")]);

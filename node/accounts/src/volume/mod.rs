@@ -27,16 +27,20 @@ use serde::{Deserialize, Serialize};
 
 const BYTES_MAX: u64 = 4096;
 
-/// Filesystems that other machines can mount too. FUSE is included, because it can be backed by anything.
-const SHARED: [FsType; 8] = [
-    statfs::NFS_SUPER_MAGIC,
-    statfs::SMB_SUPER_MAGIC,
-    statfs::CODA_SUPER_MAGIC,
-    statfs::AFS_SUPER_MAGIC,
-    statfs::FUSE_SUPER_MAGIC,
-    FsType(0xff53_4d42), // CIFS
-    FsType(0x00c3_6400), // Ceph
-    FsType(0x7461_636f), // OCFS2
+/// The filesystems that only this machine can mount. Any other counts as shared, which is slower but always safe.
+const LOCAL: [FsType; 12] = [
+    statfs::EXT4_SUPER_MAGIC,
+    statfs::BTRFS_SUPER_MAGIC,
+    statfs::F2FS_SUPER_MAGIC,
+    statfs::NILFS_SUPER_MAGIC,
+    statfs::REISERFS_SUPER_MAGIC,
+    statfs::OVERLAYFS_SUPER_MAGIC,
+    statfs::TMPFS_MAGIC,
+    FsType(0x5846_5342), // XFS
+    FsType(0x2fc1_2fc1), // ZFS
+    FsType(0x3153_464a), // JFS
+    FsType(0xca45_1a4e), // bcachefs
+    FsType(0x8584_58f6), // ramfs
 ];
 
 /// The volume is private only if this node stays the site's sole member and the filesystem is local.
@@ -45,11 +49,11 @@ pub fn kind(config: &config::Config) -> Result<Volume> {
     Ok(if shared { Volume::Shared } else { Volume::Private })
 }
 
-/// Whether other machines can mount the filesystem that holds `root`.
+/// Whether other machines may be able to mount the filesystem that holds `root`.
 pub fn is_on_network(root: &Path) -> Result<bool> {
     let found = statfs(root)
         .with_context(|| format!("cannot determine the filesystem type of {}", root.display()))?;
-    Ok(SHARED.contains(&found.filesystem_type()))
+    Ok(!LOCAL.contains(&found.filesystem_type()))
 }
 
 pub fn is_nfs(directory: &Path) -> Result<bool> {
@@ -115,4 +119,14 @@ pub fn write(fs: &dyn Fs, root: &Path, block: &Superblock) -> Result<()> {
     fs.create_dir_all(&directory)?;
     publish::publish(fs, &directory, "volume", toml::to_string(block)?.as_bytes())?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filesystem_that_is_not_known_to_be_local_counts_as_shared() {
+        assert!(is_on_network(Path::new("/proc")).unwrap());
+    }
 }

@@ -1,4 +1,5 @@
-//! A filesystem wrapper that lets a test make the mail volume hang or become read-only.
+//! A filesystem wrapper that lets a test make the mail volume hang or become read-only, or gives it a filer's
+//! habits.
 //!
 //! A hang behaves like a `hard` NFS mount with an unresponsive server: every call blocks and cannot be
 //! cancelled.
@@ -11,6 +12,8 @@ use nfs_compat::{DirEntry, DiskFs, Error, File, Fs, Metadata, Result, Space};
 use parking_lot::{Condvar, Mutex};
 
 const EROFS: i32 = 30;
+pub(crate) const ENOSPC: i32 = 28;
+pub(crate) const EMLINK: i32 = 31;
 
 #[derive(Clone)]
 pub(crate) struct FaultyVolume {
@@ -19,10 +22,19 @@ pub(crate) struct FaultyVolume {
     state: Arc<(Mutex<State>, Condvar)>,
 }
 
+#[derive(Clone, Copy)]
+pub(crate) struct LinkLimit {
+    pub(crate) names: u64,
+    pub(crate) errno: i32,
+}
+
 #[derive(Default)]
 struct State {
     is_still: bool,
     is_read_only: bool,
+    /// Every directory has an unlisted, read-only directory of this name.
+    reserved: Option<&'static str>,
+    link_limit: Option<LinkLimit>,
     /// Number of calls that are blocked.
     waiting: usize,
 }
@@ -45,6 +57,20 @@ impl FaultyVolume {
         self.state.0.lock().is_read_only = is_read_only;
     }
 
+    pub(crate) fn reserve(&self, name: &'static str) {
+        self.state.0.lock().reserved = Some(name);
+    }
+
+    pub(crate) fn limit_links(&self, limit: LinkLimit) {
+        self.state.0.lock().link_limit = Some(limit);
+    }
+
+    /// A reserved directory looks like its parent.
+    fn shown<'a>(&self, path: &'a Path) -> &'a Path {
+        let is_reserved = self.state.0.lock().reserved.is_some_and(|name| path.ends_with(name));
+        if is_reserved { path.parent().unwrap() } else { path }
+    }
+
     pub(crate) fn waiting(&self) -> usize {
         self.state.0.lock().waiting
     }
@@ -59,10 +85,12 @@ impl FaultyVolume {
         state.waiting -= 1;
     }
 
-    /// Called before each write. Blocks during a hang, then fails with EROFS if the volume is read-only.
+    /// Called before each write. Blocks during a hang, then fails if the path cannot be changed.
     fn check_write(&self, path: &Path) -> Result<()> {
         self.block_if_hung(path);
-        if path.starts_with(&self.root) && self.state.0.lock().is_read_only {
+        let state = self.state.0.lock();
+        let is_reserved = state.reserved.is_some_and(|name| path.iter().any(|part| part == name));
+        if path.starts_with(&self.root) && (state.is_read_only || is_reserved) {
             return Err(Error::new("change", path, std::io::Error::from_raw_os_error(EROFS)));
         }
         Ok(())
@@ -91,6 +119,12 @@ impl Fs for FaultyVolume {
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
         self.check_write(to)?;
+        let limit = self.state.0.lock().link_limit;
+        if let Some(LinkLimit { names, errno }) = limit
+            && self.disk.metadata(from)?.links >= names
+        {
+            return Err(Error::new("link", to, std::io::Error::from_raw_os_error(errno)));
+        }
         self.disk.link(from, to)
     }
 
@@ -126,7 +160,7 @@ impl Fs for FaultyVolume {
 
     fn metadata(&self, path: &Path) -> Result<Metadata> {
         self.block_if_hung(path);
-        self.disk.metadata(path)
+        self.disk.metadata(self.shown(path))
     }
 
     fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {

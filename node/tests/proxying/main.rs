@@ -16,6 +16,7 @@ mod extensions;
 mod faulty_volume;
 mod filters;
 mod frozen;
+mod habits;
 mod hangs;
 mod moves;
 #[path = "../mta/mod.rs"]

@@ -77,7 +77,7 @@ impl Walk {
         }
     }
 
-    /// Each user is visited only once, soon after a switch from another server, so these visits have no pauses.
+    /// A user's store is examined only once in a process, and should be soon after a switch. These visits have no pauses.
     async fn visit_users(&mut self) {
         let Position::Users(users) = &mut self.position else { return };
         let began = time::now();

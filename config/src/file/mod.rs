@@ -45,7 +45,9 @@ fn read(text: &str, path: &Path, check: fn(&Config, &mut Reader<'_>)) -> Result<
     let mut reader = Reader::new(text, path);
     let (mut table, errors) = DeTable::parse_recoverable(text);
     for error in errors {
-        reader.complain(error.span().unwrap_or(0..0), error.message().to_owned());
+        let span = error.span().unwrap_or(0..0);
+        let message = look_alike_near(text, span.start).unwrap_or_else(|| error.message().to_owned());
+        reader.complain(span, message);
     }
     if !reader.errors.is_empty() {
         return Err(reader.finish());
@@ -65,6 +67,26 @@ fn read(text: &str, path: &Path, check: fn(&Config, &mut Reader<'_>)) -> Result<
 
     check(&config, &mut reader);
     if reader.errors.is_empty() { Ok(config) } else { Err(reader.finish()) }
+}
+
+/// Names a character that a word processor or a web page has put in place of TOML's own, on the line with `offset`.
+fn look_alike_near(text: &str, offset: usize) -> Option<String> {
+    let start = text.get(..offset)?.rfind('\n').map_or(0, |at| at + 1);
+    let line = text[start..].lines().next()?;
+    // Within quotes and comments, any character is allowed.
+    let mut syntax =
+        line.split(['"', '\'']).step_by(2).flat_map(str::chars).take_while(|letter| *letter != '#');
+
+    syntax.find_map(|letter| {
+        let advice = match letter {
+            '\u{a0}' | '\u{2007}' | '\u{202f}' => "is a no-break space; type a plain space",
+            '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}' => "is invisible; remove it",
+            '\u{2018}'..='\u{201f}' | '\u{ab}' | '\u{bb}' => "is a typographic quote; type a plain one",
+            _ if letter.is_whitespace() && !letter.is_ascii() => "is a special space; type a plain one",
+            _ => return None,
+        };
+        Some(format!("the character U+{:04X} {advice}", u32::from(letter)))
+    })
 }
 
 /// Collects key positions and errors while a file is parsed.

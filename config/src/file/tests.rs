@@ -344,3 +344,16 @@ fn hostile_files_are_refused_without_harm() {
         assert!(load(text, Path::new("roost.toml")).is_err());
     }
 }
+
+#[test]
+fn a_character_that_only_looks_like_syntax_is_named() {
+    for (line, named) in [
+        ("id =\u{a0}1", "U+00A0 is a no-break space"),
+        ("\u{a0} id = 1", "U+00A0"),
+        ("state_dir = \u{201c}x\u{201d}", "typographic quote"),
+        ("id\u{200b} = 1", "invisible"),
+    ] {
+        let errors = super::parse(&format!("[node]\n{line}\n"), "roost.toml".as_ref()).unwrap_err();
+        assert!(errors[0].to_string().contains(named), "{errors:?}");
+    }
+}

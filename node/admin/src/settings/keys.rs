@@ -24,13 +24,15 @@ pub fn reaches_peer_sites(key: &str) -> bool {
     Key::named(key).properties.reaches_peer_sites()
 }
 
-/// Values by their dotted names. An array is one value.
+/// Values by their dotted names. An array is one value, and so is a table with a dot in a key.
 pub type Leaves = BTreeMap<String, Value>;
 
 pub fn leaves(table: &Table) -> Leaves {
     let mut all = Leaves::new();
     for (name, value) in table {
-        if let Value::Table(inner) = value {
+        if let Value::Table(inner) = value
+            && !inner.keys().any(|key| key.contains('.'))
+        {
             all.extend(leaves(inner).into_iter().map(|(key, value)| (format!("{name}.{key}"), value)));
         } else {
             all.insert(name.clone(), value.clone());
@@ -90,4 +92,13 @@ pub fn visit_strings(table: &mut Table, act: &mut dyn FnMut(&str, &mut String)) 
 /// `auth.passdb.url` for `auth.passdb[0].url[1]`.
 pub fn without_indexes(name: &str) -> String {
     name.split('.').map(|part| part.split('[').next().unwrap_or(part)).collect::<Vec<_>>().join(".")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_key_with_a_dot_stays_one_key() {
+        let table = "[sieve]\nenvironment = { 'spam.level' = '5', other = '1' }".parse().unwrap();
+        assert_eq!(super::select(&table, |_| true), table);
+    }
 }

@@ -3,7 +3,6 @@
 //! Nobody waits for a backup, so its requests outlast a server that is busy for minutes, and a slow link.
 
 use std::io;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +14,19 @@ use crate::{Access, Connection, Key, PAGE_KEYS, TIMEOUT, client, unavailable};
 
 /// The pauses before a request to a busy server is repeated. They add up to about four minutes.
 const PAUSES_S: [u64; 9] = [1, 2, 4, 8, 15, 30, 60, 60, 60];
+/// How often a request is repeated after a timeout.
+const TIMEOUTS_MAX: usize = 2;
 /// A transfer that is slower than this is taken for stalled.
 const BYTES_PER_SECOND_MIN: usize = 4096;
 
 pub struct ObjectTree(Arc<Connection>);
+
+enum Attempt<T> {
+    Done(T),
+    /// With the pause before the next one.
+    Busy(Duration),
+    TimedOut,
+}
 
 impl ObjectTree {
     /// Sends no request.
@@ -30,12 +38,13 @@ impl ObjectTree {
         format!("{}/{path}", self.0.prefix).into()
     }
 
-    /// Runs the request that `start` makes, and repeats it while the server is busy.
+    /// Runs the request that `start` makes, and repeats it while the server is busy. After a timeout, it is
+    /// repeated with more time.
     fn run<T, F>(
         &self,
         operation: &'static str,
         key: &Key,
-        limit: Duration,
+        mut limit: Duration,
         start: impl Fn() -> F,
     ) -> Result<T>
     where
@@ -43,18 +52,32 @@ impl ObjectTree {
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
         let mut pauses = PAUSES_S.into_iter().map(Duration::from_secs);
+        let mut timeouts = 0;
         loop {
             let request = start();
             let pause = pauses.next();
             let attempt = async move {
-                match (request.await, pause) {
-                    (Err(error), Some(pause)) if client::is_busy(&error) => Ok(ControlFlow::Continue(pause)),
-                    (result, _) => result.map(ControlFlow::Break),
+                match (tokio::time::timeout(limit, request).await, pause) {
+                    (Ok(Err(error)), Some(pause)) if client::is_busy(&error) => Ok(Attempt::Busy(pause)),
+                    (Ok(result), _) => result.map(Attempt::Done),
+                    (Err(_), _) => Ok(Attempt::TimedOut),
                 }
             };
-            match self.0.start(operation, key, limit, attempt)?()? {
-                ControlFlow::Break(value) => return Ok(value),
-                ControlFlow::Continue(pause) => std::thread::sleep(pause),
+
+            match self.0.start(operation, key, limit + TIMEOUT, attempt)?()? {
+                Attempt::Done(value) => return Ok(value),
+                Attempt::Busy(pause) => std::thread::sleep(pause),
+                Attempt::TimedOut if timeouts < TIMEOUTS_MAX => {
+                    timeouts += 1;
+                    limit *= 2;
+                }
+                Attempt::TimedOut => {
+                    return Err(unavailable(
+                        operation,
+                        &self.0.path(key),
+                        "the object storage did not answer in time",
+                    ));
+                }
             }
         }
     }
@@ -132,7 +155,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test plays the server")]
-    fn a_write_outlasts_a_busy_server_but_not_a_refusal() {
+    fn a_write_outlasts_a_busy_or_slow_server_but_not_a_refusal() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let tree = ObjectTree::new(&Access {
             url: "s3://mail/backup".into(),
@@ -160,5 +183,14 @@ mod tests {
         tree.write("", "one", Vec::new()).unwrap();
         assert!(tree.write("", "two", Vec::new()).unwrap_err().to_string().contains("403"));
         server.join().unwrap();
+
+        for (hangs, succeeds) in [(TIMEOUTS_MAX, true), (TIMEOUTS_MAX + 1, false)] {
+            let attempts = std::cell::Cell::new(0);
+            let outcome = tree.run("write", &tree.key("slow"), Duration::from_millis(1), || {
+                let is_hanging = attempts.replace(attempts.get() + 1) < hangs;
+                async move { if is_hanging { std::future::pending().await } else { Ok(()) } }
+            });
+            assert_eq!(outcome.is_ok(), succeeds);
+        }
     }
 }

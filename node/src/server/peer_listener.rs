@@ -93,6 +93,13 @@ pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
         ),
     };
 
+    if fs.exists(&files.0).is_ok_and(|exists| !exists) {
+        anyhow::bail!(
+            "cluster.tls.ca: {} does not exist. On a new machine, `roost join` fetches it from a running site. \
+             If all machines were lost, move the configuration file away and run `roost init --from-backup`",
+            files.0.display()
+        );
+    }
     let ca = read(fs, keys, &files.0)?;
     let certificate = read(fs, keys, &files.1)?;
     let key = read(fs, keys, &files.2)?;

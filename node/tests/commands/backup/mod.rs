@@ -4,4 +4,5 @@ mod create;
 mod failures;
 pub(crate) mod fixture;
 mod manual;
+mod names;
 mod restore;

@@ -12,8 +12,10 @@ use auth::{UserName, UserRecord};
 use backup::{AccountKey, Repository};
 use catalog::{AccountRecord, DeletionCause, Entry, Generation, Table};
 use model::AccountId;
+use model::user_pattern;
 
 use super::RestoreOptions;
+use crate::admin::users::is_pattern;
 use crate::admin::{AdminError, ErrorKind};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -96,7 +98,7 @@ impl Selector {
                 self.table.entry(&user.account)
             }
             Some(user) => self.table.named(&user.user),
-            None => self.table.named(name),
+            None => self.spelt_otherwise(name).unwrap_or_else(|| self.table.named(name)),
         };
         if entry.record.created.is_none() && !self.problems.is_empty() {
             return Err(AdminError::new(
@@ -110,11 +112,32 @@ impl Selector {
         Ok(entry)
     }
 
+    /// The one account whose name is `name` in another spelling, such as a domain in Punycode.
+    fn spelt_otherwise(&self, name: &UserName) -> Option<Entry> {
+        if self.table.named(name).record.created.is_some() || is_pattern(name.as_str()) {
+            return None;
+        }
+        let is_meant = |entry: &Entry| {
+            entry.record.created.is_some() && user_pattern::matches(name.as_str(), entry.user().as_str())
+        };
+        let mut found = self.table.entries().filter(is_meant);
+        found.next().filter(|_| found.next().is_none())
+    }
+
     /// Plans the restore of one account, or of all.
     pub(super) fn plan(self, wanted: Option<Entry>) -> Result<Plan, AdminError> {
         let mut plan = Plan::default();
         let records = self.table.entries().map(|entry| entry.record);
         if let Some(entry) = wanted {
+            let mut former = self.former_accounts(&entry);
+            former.retain(|account| !lineage(&entry.record).contains(account));
+            if !self.options.deleted && self.first_saved(former)?.is_some() {
+                let user = entry.user();
+                plan.notes.push(format!(
+                    "{user}: a deleted account of this name has a backup too; --deleted restores its mail"
+                ));
+            }
+
             plan.selected.push(self.select(entry)?);
             // An ACL must not pass to the next user of a name.
             plan.records.extend(records.filter(|record| !record.namings.is_empty()));
@@ -173,6 +196,12 @@ impl Selector {
             let lacking = format!("{}: the account has no backup", entry.user());
             match backup {
                 Some(backup) => plan.selected.push(self.selection(entry, backup, Relation::Own)),
+                // The name was deleted again before its next account had a backup.
+                None if !entry.record.exists()
+                    && self.first_saved(self.former_accounts(&entry))?.is_some() =>
+                {
+                    plan.selected.push(self.select(entry)?)
+                }
                 None if entry.stored().is_some() && !self.stored.contains(&current) => {
                     plan.problems.push(lacking)
                 }

@@ -155,6 +155,15 @@ impl AccountOperation for AcceptLoss {
 async fn unopened(context: &AdminContext, record: &UserRecord) -> Result<Arc<Account>, AdminError> {
     let services = &context.running.services;
     services.homes.home(record).map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
+
+    // The account would continue empty at its old place, and shut out the user who has its mail.
+    let entry = services.directory.catalog.read().entry(&record.account);
+    if let Some(heir) = services.lifecycle.heir_of(record.user.as_str(), &entry).await {
+        let why =
+            format!("{} has no user, and {heir} now uses its account: run this for {heir}", record.user);
+        return Err(AdminError::new(ErrorKind::Data, why));
+    }
+
     services
         .open(record, Purpose::Unopened)
         .await

@@ -83,6 +83,43 @@ fn the_steps_of_a_rename_work_in_any_order() {
 }
 
 #[test]
+fn accepting_the_loss_of_a_home_that_was_moved_to_a_new_name_leaves_the_mail_to_that_name() {
+    let mut node = Node::start();
+    set_users(&node, "ada");
+    deliver(&node, "ada", "before");
+    node.stop();
+    std::fs::rename(node.path("mail/example.org"), node.path("mail/example.com")).unwrap();
+    node.set_users("ada@example.com:{PLAIN}x\n");
+    node.start_again();
+
+    for command in
+        [&["account", "accept-loss", &at("ada"), "--yes"][..], &["account", "restored", &at("ada")]]
+    {
+        assert!(node.roost(command).fails(65).contains("ada@example.com"));
+    }
+    assert_eq!(node.inbox_subjects("ada@example.com"), ["before"]);
+}
+
+#[test]
+fn a_login_under_the_old_name_waits_while_the_home_moves() {
+    let node = Node::start();
+    for (round, order) in ["users command", "command users"].iter().cycle().take(4).enumerate() {
+        let [old, new] = ["old", "new"].map(|name| format!("{name}{round}"));
+        let entry = |user: &str| if round < 2 { user.to_owned() } else { format!("{user}=named/{user}") };
+        set_users(&node, &entry(&old));
+        deliver(&node, &old, "before");
+
+        for step in order.split(' ') {
+            match step {
+                "command" => rename(&node, &old, &new),
+                _ => set_users(&node, &format!("{} {}", entry(&old), entry(&new))),
+            }
+        }
+        assert_eq!(crate::user_databases::login(&node, &at(&old), "x"), "OK");
+    }
+}
+
+#[test]
 fn a_home_can_stay_and_the_old_name_can_remain_as_an_alias() {
     let node = Node::start();
     set_users(&node, "ada=1001");

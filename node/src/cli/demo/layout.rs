@@ -72,6 +72,9 @@ pub(super) struct NodeLayout {
 impl Layout {
     pub(super) fn write(directory: &Path) -> Result<Self, AdminError> {
         let run_as = privileges::run_as(Some(RUN_AS)).map_err(not_permitted)?;
+        if let Some(run_as) = run_as {
+            check_reachable(directory, run_as)?;
+        }
         let accounts = USERS.map(|user| Account { user: user.to_owned(), password: password() }).to_vec();
         publish::publish(&DiskFs::new(), directory, "users", users(&accounts)?.as_bytes())
             .map_err(cannot_create)?;
@@ -217,6 +220,19 @@ impl NodeLayout {
             peer,
         })
     }
+}
+
+/// Root can use a directory that the nodes, which drop root, cannot reach.
+fn check_reachable(directory: &Path, run_as: RunAs) -> Result<(), AdminError> {
+    let is_closed = |parent: &&Path| nix::unistd::eaccess(*parent, nix::unistd::AccessFlags::X_OK).is_err();
+    let closed = run_as.while_acting(|| directory.ancestors().skip(1).filter(is_closed).last());
+    let Some(closed) = closed.map_err(AdminError::internal)? else { return Ok(()) };
+
+    let closed = closed.display();
+    let why = format!(
+        "the nodes run as {RUN_AS}, who cannot enter {closed}: run `chmod o+x {closed}`, or choose another --dir"
+    );
+    Err(AdminError::new(ErrorKind::NotPermitted, why))
 }
 
 /// The peer address that a node has from an earlier demo in its directory.

@@ -228,3 +228,18 @@ fn the_demo_prints_its_addresses_and_credentials() {
         assert!(text.contains(output), "{output} in\n{text}");
     }
 }
+
+#[test]
+fn the_demo_names_a_directory_that_its_nodes_cannot_enter() {
+    if !crate::fixtures::node::has_root() {
+        return;
+    }
+    let closed = tempfile::Builder::new()
+        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
+        .tempdir()
+        .unwrap();
+    let refusal =
+        crate::fixtures::node::run(&["demo", "--dir", closed.path().join("demo").to_str().unwrap()], b"")
+            .fails(77);
+    assert!(refusal.contains(&format!("nobody, who cannot enter {}:", closed.path().display())), "{refusal}");
+}

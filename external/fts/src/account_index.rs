@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use account::reader::attachments::Coverage;
 use account::reader::query::{Query, uid_ranges};
 use account::{MailboxView, MessageView, Reader, Snapshot};
 use message::search::Region;
@@ -50,6 +51,10 @@ pub struct Backlog {
     /// The messages indexed so far, and those that could not be read.
     pub indexed: usize,
     pub unreadable: usize,
+    /// The messages that are left out, because the text of an attachment is missing.
+    pub unextracted: usize,
+    /// The worst reason for that.
+    pub coverage: Coverage,
 }
 
 impl Backlog {
@@ -182,7 +187,14 @@ impl AccountIndex {
         if stale.len() * STALE_ONE_IN <= live.len() {
             stale.clear();
         }
-        Backlog { missing, stale: stale.into_iter().collect(), indexed: 0, unreadable: 0 }
+        Backlog {
+            missing,
+            stale: stale.into_iter().collect(),
+            indexed: 0,
+            unreadable: 0,
+            unextracted: 0,
+            coverage: Coverage::Complete,
+        }
     }
 
     /// Does one batch of the backlog, newest messages first. It ends early if `may_continue` returns false.
@@ -218,12 +230,18 @@ impl AccountIndex {
                     reader.searchable_text(view.id, &message, &mut |region, text| set.push(region, text));
                 let mut document = Document { key: key_of(&message), terms: set.take() };
                 document.terms.extend(self.edition);
-                if read.is_ok() {
-                    space = space.saturating_sub(document.terms.len());
-                    added.push(document.key);
-                    return Some(document);
+                match read {
+                    Ok(Coverage::Complete) => {
+                        space = space.saturating_sub(document.terms.len());
+                        added.push(document.key);
+                        return Some(document);
+                    }
+                    Ok(coverage) => {
+                        backlog.unextracted += 1;
+                        backlog.coverage = backlog.coverage.max(coverage);
+                    }
+                    Err(_) => backlog.unreadable += 1,
                 }
-                backlog.unreadable += 1;
             }
             None
         });

@@ -170,8 +170,15 @@ impl PreflightReport {
         }
 
         for entry in config.search.extract.iter().filter(|entry| !entry.command.is_empty()) {
-            let why = crate::sandbox::extractor::obstacle(&entry.command);
-            self.errors.extend(why.map(|why| format!("search.extract: {why}")));
+            use crate::sandbox::extractor::{Obstacle, obstacle};
+            match obstacle(&entry.command) {
+                None => {}
+                Some(Obstacle::CannotRun(why)) => self.errors.push(format!("search.extract: {why}")),
+                Some(Obstacle::Complains(said)) => self.warnings.push(format!(
+                    "search.extract: {:?} may fail for every file, because its sandbox allows no temporary files. It says: {said}",
+                    entry.command
+                )),
+            }
         }
     }
 

@@ -11,14 +11,32 @@ use crate::snapshot::MessageView;
 /// Reads a part's decoded body. `None` if it has more than this many octets.
 pub type ReadPart<'a> = dyn FnMut(&MimePart, usize) -> Result<Option<Vec<u8>>, ReadError> + 'a;
 
+/// The text of all of a message's attachments.
+#[derive(Default)]
+pub struct AttachmentText {
+    pub text: String,
+    pub coverage: Coverage,
+}
+
+/// Whether a later attempt could find more text. The variants are ordered by how much is amiss.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Coverage {
+    #[default]
+    Complete,
+    /// An extractor that reads other files has failed on one of these.
+    FileFailed,
+    /// An extractor is down, or has failed on every file so far.
+    ExtractorFailed,
+}
+
 pub trait AttachmentTexts: Send + Sync {
-    /// The text of all of a message's attachments. It fails only if a later call could give more.
+    /// Fails only if the message cannot be read.
     fn text_of(
         &self,
         message: &MessageView,
         root: &MimePart,
         read: &mut ReadPart<'_>,
-    ) -> Result<String, ReadError>;
+    ) -> Result<AttachmentText, ReadError>;
 }
 
 impl Reader {
@@ -32,8 +50,8 @@ pub(super) fn text_of(
     message: &MessageView,
     root: &MimePart,
     window: &mut Window,
-) -> Result<String, ReadError> {
-    let Some(attachments) = attachments else { return Ok(String::new()) };
+) -> Result<AttachmentText, ReadError> {
+    let Some(attachments) = attachments else { return Ok(AttachmentText::default()) };
     attachments.text_of(message, root, &mut |part, bytes_max| {
         let body = message::search::decoded_body(part, window, bytes_max);
         window.checked(body)

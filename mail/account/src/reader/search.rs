@@ -45,15 +45,15 @@ impl Reader {
         mailbox: MailboxId,
         message: &MessageView,
         take: &mut dyn FnMut(message::search::Region, &str),
-    ) -> Result<(), ReadError> {
+    ) -> Result<attachments::Coverage, ReadError> {
         let mut window = self.window(mailbox, message)?;
         let root = message::parse_source(&mut window, &Limits::default()).root;
         message::search::searchable_text(&root, &mut window, take);
 
         let extracted = attachments::text_of(self.attachments.as_deref(), message, &root, &mut window)?;
-        take(message::search::Region::Body, &message::collation::folded(&extracted));
+        take(message::search::Region::Body, &message::collation::folded(&extracted.text));
         take(message::search::Region::Body, "\n");
-        window.checked(())
+        window.checked(extracted.coverage)
     }
 
     /// Returns whether each message matches. Callers can omit messages that [`Query::decide`] has already
@@ -276,9 +276,10 @@ impl Search<'_> {
                 unread.insert((message::parse_source(&mut window, &Limits::default()).root, window))
             }
         };
-        // An extractor that is down fails no search.
-        let extract =
-            |window| attachments::text_of(self.attachments, self.message, root, window).unwrap_or_default();
+        // `window` keeps the error of a read.
+        let extract = |window| {
+            attachments::text_of(self.attachments, self.message, root, window).unwrap_or_default().text
+        };
         let found = search(needle, root, window)
             || needle.is_in_str(self.extracted.get_or_insert_with(|| extract(window)));
         window.checked(found)

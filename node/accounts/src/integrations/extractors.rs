@@ -1,11 +1,12 @@
 //! Gets the text of one attachment from a program or a Tika server.
 //!
-//! Invariant: a file that cannot be read has no text, for good. Only an extractor that is down gives an error.
+//! Invariant: a failure belongs to the file, unless the extractor also fails without it.
 
+use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
 use http_client::{HttpEndpoint, HttpRequest};
 use message::MimePart;
 use message::decoded_param;
@@ -23,6 +24,11 @@ const RUNNING_MAX: usize = 4;
 /// How long an extractor that is down is left alone.
 const PAUSE: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Tika starts its parser again after a file has ended it.
+const RESTART_WAIT: Duration = Duration::from_secs(8);
+const RESTART_POLL: Duration = Duration::from_millis(200);
+/// Raised when the cached texts and the indexes of earlier releases must not be used.
+const EDITION: u8 = 2;
 /// The exit codes of the sandbox, and of a shell, for a program that cannot be run.
 pub(crate) const CANNOT_RUN: [i32; 2] = [126, 127];
 /// Many senders declare no real type.
@@ -56,25 +62,44 @@ struct Extractor {
     command: Vec<String>,
     server: Option<HttpEndpoint>,
     paused_until: Mutex<Option<Instant>>,
+    /// Whether it has read any file since the node's start.
+    has_worked: AtomicBool,
 }
 
 /// The extractor for one attachment.
 pub struct Extraction<'a> {
     all: &'a Extractors,
     extractor: &'a Extractor,
-    media_type: String,
+    pub media_type: String,
 }
 
 pub enum Extracted {
-    /// Empty if the file cannot be read.
+    /// Empty if the extractor says that the file has none.
     Text(String),
+    /// A later attempt with this file may succeed.
+    Failed(String),
     TimedOut,
+    /// The file has not been tried.
+    Down(String),
+}
+
+impl Extracted {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Text(text) if text.is_empty() => "empty",
+            Self::Text(_) => "text",
+            Self::Failed(_) => "failed",
+            Self::TimedOut => "timeout",
+            Self::Down(_) => "down",
+        }
+    }
 }
 
 impl Extractors {
     /// `servers` has one item for each entry of `search.extract`.
     pub fn new(search: &config::Search, servers: Vec<Option<HttpEndpoint>>, config_file: &Path) -> Self {
-        let mut digest = Sha256::new().chain_update(search.extract_max_size.0.to_le_bytes());
+        let mut digest =
+            Sha256::new().chain_update([EDITION]).chain_update(search.extract_max_size.0.to_le_bytes());
         digest.update(search.extract_timeout.as_millis().to_le_bytes());
         for entry in search.extract.iter() {
             digest.update(format!("{}\0{}\0", entry.types.join(" "), entry.command.join(" ")));
@@ -87,6 +112,7 @@ impl Extractors {
             command: entry.command.clone(),
             server,
             paused_until: Mutex::default(),
+            has_worked: AtomicBool::new(false),
         });
         Self {
             entries: entries.collect(),
@@ -128,53 +154,100 @@ fn type_by_name(part: &MimePart) -> Option<&'static str> {
 
 impl Extraction<'_> {
     /// Blocking.
-    pub fn run(&self, file: &[u8]) -> Result<Extracted> {
+    pub fn run(&self, file: &[u8]) -> Extracted {
         let _turn = self.all.runtime.block_on(self.all.running.acquire());
         if self.extractor.paused_until.lock().is_some_and(|until| time::now() < until) {
-            bail!("the extractor has just failed");
+            return Extracted::Down("it has just failed".to_owned());
         }
 
         let extracted = match &self.extractor.server {
             Some(server) => self.ask(server, file),
             None => self.run_program(file),
         };
-        extracted.inspect_err(|error| {
-            tracing::warn!(media_type = self.media_type, "searches leave attachments out for now: {error:#}");
-            *self.extractor.paused_until.lock() = Some(time::now() + PAUSE);
-        })
+        match &extracted {
+            Extracted::Text(_) => self.extractor.has_worked.store(true, Ordering::Relaxed),
+            Extracted::Down(why) => self.pause(why),
+            Extracted::Failed(_) | Extracted::TimedOut => {}
+        }
+        extracted
     }
 
-    fn run_program(&self, file: &[u8]) -> Result<Extracted> {
+    /// While this is false, a failure may be due to the extractor's setup.
+    pub fn has_worked(&self) -> bool {
+        self.extractor.has_worked.load(Ordering::Relaxed)
+    }
+
+    fn pause(&self, why: &str) {
+        tracing::warn!(media_type = self.media_type, "searches leave attachments out for now: {why}");
+        *self.extractor.paused_until.lock() = Some(time::now() + PAUSE);
+    }
+
+    fn run_program(&self, file: &[u8]) -> Extracted {
+        let command = &self.extractor.command;
         let nobody = DictUser { name: String::new(), home: "/".into(), identity: None };
-        let program = Program::Extractor(self.extractor.command.clone());
-        let finished = self.all.runtime.block_on(self.all.programs.run_to_end(program, &nobody, file))?;
+        let run = self.all.programs.run_to_end(Program::Extractor(command.clone()), &nobody, file);
+        let finished = match self.all.runtime.block_on(run) {
+            Ok(finished) => finished,
+            Err(error) => return Extracted::Down(format!("{error:#}")),
+        };
 
-        Ok(match finished.end {
+        match finished.end {
             ProgramEnd::Succeeded | ProgramEnd::TooMuchOutput => text(&finished.output),
-            ProgramEnd::Failed(Some(code)) if CANNOT_RUN.contains(&code) => {
-                bail!(
-                    "{:?} cannot run in its sandbox; `roost config check` says more",
-                    self.extractor.command
-                )
-            }
-            ProgramEnd::Failed(_) => text(b""),
+            ProgramEnd::Failed(Some(code)) if CANNOT_RUN.contains(&code) => Extracted::Down(format!(
+                "{command:?} cannot run in its sandbox; `roost config check` says more"
+            )),
+            ProgramEnd::Failed(Some(code)) => Extracted::Failed(format!("{command:?} exits with {code}")),
+            ProgramEnd::Failed(None) => Extracted::Failed(format!("a signal has ended {command:?}")),
             ProgramEnd::TimedOut => Extracted::TimedOut,
-        })
-    }
-
-    fn ask(&self, server: &HttpEndpoint, file: &[u8]) -> Result<Extracted> {
-        let is_up =
-            || server.send(&HttpRequest::default(), PROBE_TIMEOUT).is_ok_and(|(status, _)| status == 200);
-
-        match server.put_for_text(&self.media_type, file, TEXT_BYTES_MAX, self.all.timeout) {
-            Ok((200, reply)) => Ok(text(&reply)),
-            // Tika answers with 500 if its parser fails on a file.
-            Ok((204 | 413 | 415 | 422 | 500, _)) => Ok(text(b"")),
-            Ok((status, _)) => bail!("{} answers with status {status}", server.host),
-            Err(http_client::Error::Timeout(_)) if is_up() => Ok(Extracted::TimedOut),
-            Err(error) => bail!("{}: {error}", server.host),
         }
     }
+
+    fn ask(&self, server: &HttpEndpoint, file: &[u8]) -> Extracted {
+        use http_client::Error::{Io, Timeout};
+
+        let host = &server.host;
+        match server.put_for_text(&self.media_type, file, TEXT_BYTES_MAX, self.all.timeout) {
+            Ok((200, reply)) => text(&reply),
+            Ok((204 | 413 | 415 | 422, _)) => text(b""),
+            Ok((status, _)) => {
+                let why = format!("{host} answers with status {status}");
+                // Tika answers with 500 if its parser fails, and a proxy before it with 502 or 504.
+                let is_about_file = status == 500 || (matches!(status, 502 | 504) && is_up(server));
+                if is_about_file { Extracted::Failed(why) } else { Extracted::Down(why) }
+            }
+            Err(Timeout(_)) => {
+                self.await_recovery(server, Duration::ZERO);
+                Extracted::TimedOut
+            }
+            Err(Io(error)) if is_hang_up(&error) => {
+                self.await_recovery(server, RESTART_WAIT);
+                Extracted::Failed(format!("{host} has closed the connection: {error}"))
+            }
+            Err(error) => Extracted::Down(format!("{host}: {error}")),
+        }
+    }
+
+    /// Ends the pause that other files have caused meanwhile, or begins one if the server stays away.
+    fn await_recovery(&self, server: &HttpEndpoint, wait: Duration) {
+        let until = time::now() + wait;
+        while !is_up(server) {
+            if time::now() >= until {
+                return self.pause(&format!("{} does not answer", server.host));
+            }
+            std::thread::sleep(RESTART_POLL);
+        }
+        *self.extractor.paused_until.lock() = None;
+    }
+}
+
+/// Not every path of Tika takes GET.
+fn is_up(server: &HttpEndpoint) -> bool {
+    server.send(&HttpRequest::default(), PROBE_TIMEOUT).is_ok_and(|(status, _)| matches!(status, 200 | 405))
+}
+
+fn is_hang_up(error: &std::io::Error) -> bool {
+    use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
 }
 
 fn text(output: &[u8]) -> Extracted {

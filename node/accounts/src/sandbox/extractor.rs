@@ -87,20 +87,33 @@ pub fn main(command: &[OsString]) -> ExitCode {
     EXIT_CANNOT_RUN.into()
 }
 
-/// Why a command cannot run in this sandbox. It is tried with an empty file.
-pub fn obstacle(command: &[String]) -> Option<String> {
+/// What a command has printed about a problem with the sandbox.
+pub enum Obstacle {
+    CannotRun(String),
+    /// It seems to need a file. Only its words show that, because most programs fail on an empty file anyway.
+    Complains(String),
+}
+
+/// Tries a command in this sandbox, with an empty file.
+pub fn obstacle(command: &[String]) -> Option<Obstacle> {
+    const COMPLAINTS: [&str; 3] = ["permission denied", "temporary file", "temp file"];
+
     let mut trial = Command::new("/proc/self/exe");
     trial
         .arg(crate::integrations::programs::EXTRACTOR_ARGUMENT)
         .args(command)
         .stdin(std::process::Stdio::null());
-    match trial.output() {
-        Ok(output) if output.status.code().is_some_and(|code| CANNOT_RUN.contains(&code)) => {
-            Some(String::from_utf8_lossy(&output.stderr).trim().replace(char::is_control, " "))
-        }
-        Ok(_) => None,
-        Err(error) => Some(error.to_string()),
+    let output = match trial.output() {
+        Ok(output) => output,
+        Err(error) => return Some(Obstacle::CannotRun(error.to_string())),
+    };
+
+    let said = String::from_utf8_lossy(&output.stderr).trim().replace(char::is_control, " ");
+    if output.status.code().is_some_and(|code| CANNOT_RUN.contains(&code)) {
+        return Some(Obstacle::CannotRun(said));
     }
+    let is_complaint = COMPLAINTS.iter().any(|words| said.to_lowercase().contains(words));
+    is_complaint.then_some(Obstacle::Complains(said))
 }
 
 fn execute(command: &[OsString]) -> Result<Infallible> {

@@ -54,6 +54,11 @@ pub struct ByOperation {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByOutcome {
+    pub result: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByKind {
     pub kind: &'static str,
 }
@@ -116,6 +121,8 @@ pub struct Metrics {
     pub indexed_searches: Counter,
     pub indexed_messages: Counter,
     pub index_errors: Counter,
+    pub extractions: Family<ByOutcome, Counter>,
+    pub pushes: Family<ByOutcome, Counter>,
     pub webhook_events: Family<[(&'static str, String); 2], Counter>,
     pub webhook_queue: Family<[(&'static str, String); 1], Gauge>,
     pub takeover_seconds: Histogram,
@@ -191,6 +198,8 @@ impl Default for Metrics {
             indexed_searches: Counter::default(),
             indexed_messages: Counter::default(),
             index_errors: Counter::default(),
+            extractions: Family::default(),
+            pushes: Family::default(),
             webhook_events: Family::default(),
             webhook_queue: Family::default(),
             takeover_seconds: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
@@ -256,6 +265,16 @@ impl Metrics {
             "search_index_errors",
             "Failed uses and updates of the text index",
             self.index_errors.clone(),
+        );
+        registry.register(
+            "search_extractions",
+            "Attachments by result: text, empty, failed, timeout or down",
+            self.extractions.clone(),
+        );
+        registry.register(
+            "jmap_pushes",
+            "Attempts to push by result: sent, failed, refused, withheld or ended",
+            self.pushes.clone(),
         );
 
         registry.register(

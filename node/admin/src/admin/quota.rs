@@ -49,6 +49,8 @@ impl AccountOperation for RecalcQuota {
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
         one.account.rescan().await?;
+        // `doveadm fts rescan` is this operation too.
+        one.account.forget_failed_extractions();
         one.account.report_usage_again();
         QuotaUsage::of(&one)
     }

@@ -1,6 +1,9 @@
 //! `roost index` builds the data that is derived from an account's journal and messages.
 
+use std::sync::Arc;
+
 use account::handle::AccountHandle;
+use account::reader::attachments::Coverage;
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
 use serde_json::json;
@@ -11,6 +14,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutput, for_each_account};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::volume::io_pool::IoClass;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IndexCommand {
@@ -59,11 +63,9 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
     for_each_account(context, chosen, |one| {
         async move {
             let messages = one.account.rescan().await?.messages;
-            let fts::Backlog { indexed, unreadable, .. } = one
-                .account
-                .index_text()
-                .await
-                .map_err(|error| AdminError::new(ErrorKind::TryAgain, error.to_string()))?;
+            one.account.forget_failed_extractions();
+            let fts::Backlog { indexed, unreadable, unextracted, coverage, .. } =
+                one.account.index_text().await.map_err(AdminError::try_again)?;
             if unreadable > 0 {
                 return Err(AdminError::new(
                     ErrorKind::TryAgain,
@@ -71,10 +73,21 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
                 ));
             }
 
-            Ok(UserOutput {
-                text: format!("text index complete: {messages} messages, {indexed} added"),
-                value: json!({ "messages": messages, "indexed": indexed }),
-            })
+            let lacking = format!("the extraction of attachments has failed for {unextracted} messages");
+            let text = match coverage {
+                Coverage::Complete => format!("text index complete: {messages} messages, {indexed} added"),
+                Coverage::FileFailed => {
+                    format!(
+                        "text index: {messages} messages, {indexed} added; {lacking}, which the log names"
+                    )
+                }
+                Coverage::ExtractorFailed => {
+                    let why = format!("{lacking}; see the log, check search.extract, and run this again");
+                    return Err(AdminError::new(ErrorKind::TryAgain, why));
+                }
+            };
+            let value = json!({ "messages": messages, "indexed": indexed, "unextracted": unextracted });
+            Ok(UserOutput { text, value })
         }
         .boxed()
     })
@@ -86,6 +99,10 @@ async fn rebuild(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError
     for_each_account(context, chosen, |one| {
         async move {
             let snapshot = one.account.rebuild_index().await?;
+            let account = Arc::clone(&one.account);
+            let forget = move || account.forget_attachment_texts();
+            one.account.run_io(IoClass::Background, forget).await.map_err(AdminError::try_again)?;
+
             let messages = snapshot.messages;
             let text = format!("rebuilt: {messages} messages in {} mailboxes", snapshot.mailboxes.len());
             Ok(UserOutput {

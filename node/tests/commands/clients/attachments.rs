@@ -1,7 +1,9 @@
 //! Searches in attachments, with poppler, with a stand-in for Tika, and with extractors that misbehave.
 
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::mpsc::{Receiver, channel};
 
 use axum::http::StatusCode;
 use serde_json::json;
@@ -146,4 +148,78 @@ fn an_outage_of_tika_fails_no_search_and_loses_no_text() {
     node.start_again();
     node.roost(&["index", "text", ADA]).ok();
     assert_eq!([found(&node, "BODY minutes"), found(&node, "BODY damaged")], ["1", ""]);
+}
+
+/// A Tika server that hangs up on the file "crash", and fails on "flaky" while the flag is set. Returns its entry
+/// and the files that it has got.
+fn unsteady_tika(is_flaky: Arc<AtomicBool>) -> (String, Receiver<String>) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/tika", listener.local_addr().unwrap());
+    let (report, files) = channel();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().map(Result::unwrap) {
+            let mut reader = BufReader::new(&stream);
+            let head: Vec<_> =
+                reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let length = head
+                .iter()
+                .find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+            let mut file = String::new();
+            reader.take(length.unwrap_or(0)).read_to_string(&mut file).unwrap();
+            let _ = report.send(file.clone());
+
+            let status = if file == "flaky" && is_flaky.load(Ordering::Relaxed) { 500 } else { 200 };
+            if file != "crash" {
+                let _ = write!(
+                    &stream,
+                    "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{file}",
+                    file.len()
+                );
+            }
+        }
+    });
+    (format!("[[search.extract]]\ntypes = ['application/*']\nurl = '{url}'\n"), files)
+}
+
+#[test]
+fn a_file_that_fails_hides_no_other_and_is_tried_again() {
+    let is_flaky = Arc::new(AtomicBool::new(true));
+    let (entry, files) = unsteady_tika(Arc::clone(&is_flaky));
+    let node = Node::prepare().with_sections(&entry).started();
+    for file in ["crash", "flaky", "minutes"] {
+        node.save(ADA, "INBOX", &attach("application/msword", file.as_bytes()));
+    }
+
+    assert_eq!([found(&node, "BODY minutes"), found(&node, "BODY flaky")], ["3", ""]);
+    assert_eq!(files.try_iter().filter(|file| !file.is_empty()).count(), 3, "a search sends no file twice");
+    assert_eq!(node.metric("roost_search_extractions_total", "result=failed"), 2.);
+    assert_eq!(node.log().matches("cannot get the text of an attachment").count(), 2);
+    assert_eq!(node.roost(&["index", "text", ADA, "--json"]).json()["unextracted"], 2);
+
+    is_flaky.store(false, Ordering::Relaxed);
+    assert!(node.roost(&["index", "text", ADA]).ok().contains("has failed for 1 messages"));
+    assert_eq!(found(&node, "BODY flaky"), "2");
+}
+
+#[test]
+fn a_program_that_fails_on_every_file_is_reported_and_its_files_are_found_once_it_is_mended() {
+    let node = Node::prepare();
+    let entry = format!(
+        "[[search.extract]]\ntypes = ['application/*']\ncommand = [{:?}]\n",
+        node.path("bin/extract")
+    );
+    node.write("bin/extract", "#!/bin/sh\nmktemp || exit 1\ncat\n");
+    let node = node.with_sections(&entry).started();
+    node.save(ADA, "INBOX", &attach("application/msword", b"minutes"));
+
+    let checked = run(&["config", "check", node.path("roost.toml").to_str().unwrap()], b"");
+    assert!(checked.stderr.contains("allows no temporary files"), "{checked:?}");
+    assert!(node.roost(&["index", "text", ADA]).fails(75).contains("check search.extract"));
+
+    // This one prints nothing, and claims success.
+    node.write("bin/extract", "#!/bin/sh\n");
+    node.roost(&["index", "text", ADA]).ok();
+    node.write("bin/extract", "#!/bin/sh\ncat\n");
+    node.roost(&["index", "rebuild", ADA]).ok();
+    assert_eq!(found(&node, "BODY minutes"), "1");
 }

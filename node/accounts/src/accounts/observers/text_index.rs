@@ -174,6 +174,14 @@ impl Account {
         }
     }
 
+    /// The next search or `roost index text` builds it again. Blocking.
+    pub(super) fn discard_text_index(&self) {
+        let _only_writer = self.text.writer.lock();
+        let mut index = self.text.index.lock();
+        *index = None;
+        self.remove_text_index();
+    }
+
     pub(in crate::accounts) fn remove_text_index(&self) {
         if let Some(Err(error)) = self.shared.indexer.as_ref().map(|indexer| indexer.engine.remove(self.id)) {
             tracing::warn!(user = self.user, %error, "cannot remove the text index");

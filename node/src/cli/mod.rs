@@ -240,6 +240,10 @@ pub fn main() -> ExitCode {
         return crate::integrations::programs::helper::main().map_or_else(exit::report, |()| Exit::Ok).into();
     }
 
+    if crate::integrations::programs::is_login_acceptance(&words) {
+        return crate::integrations::programs::accept_login()
+            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     if words.get(1).is_some_and(|word| word == crate::integrations::programs::EXTRACTOR_ARGUMENT) {
         return crate::sandbox::extractor::main(&words[2..]);
     }

@@ -9,6 +9,8 @@
 pub mod helper;
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -28,8 +30,6 @@ use userdb::dict::DictUser;
 pub const EXTRACTOR_ARGUMENT: &str = "extractor-helper";
 
 const RUNNING_MAX: usize = 32;
-/// A post-login script executes these arguments. None has a space, because not every script quotes them.
-const PRINT_ENVIRONMENT: [&str; 3] = ["/usr/bin/env", "-0", "ROOST_LOGIN_ACCEPTED=1"];
 /// How the output of a post-login script ends if it has executed its arguments.
 pub const LOGIN_ACCEPTED: &[u8] = b"\0ROOST_LOGIN_ACCEPTED=1\0";
 const INHERITED: [&str; 3] = ["PATH", "TZ", "LANG"];
@@ -135,6 +135,22 @@ impl Programs {
     }
 }
 
+/// Whether a post-login script has executed its argument, which is this binary as the helper's `/proc/PID/exe`. It is
+/// a single word, because some scripts end with `exec "$1"`.
+pub fn is_login_acceptance(words: &[OsString]) -> bool {
+    matches!(words, [program] if Path::new(program).starts_with("/proc") && Path::new(program).ends_with("exe"))
+}
+
+/// Tells the helper which variables the script has set, and that it accepts the login.
+pub fn accept_login() -> std::io::Result<()> {
+    let pair = |(name, value): (OsString, OsString)| [name.as_bytes(), b"=", value.as_bytes()].concat();
+    let variables: Vec<_> = std::env::vars_os().map(pair).collect();
+
+    let mut stdout = std::io::stdout().lock();
+    std::io::Write::write_all(&mut stdout, &[&variables.join(&0), LOGIN_ACCEPTED].concat())?;
+    std::io::Write::flush(&mut stdout)
+}
+
 /// False for a variable through which a user's field could make a script run other code.
 pub fn is_plain_variable(name: &str) -> bool {
     const LOADING: [&str; 14] = [
@@ -185,9 +201,10 @@ impl ProgramRun {
         };
         match &self.program {
             Program::Configured(words) => command.args(expanded(words)),
-            Program::PostLogin { words, environment } => {
-                command.args(expanded(words)).args(PRINT_ENVIRONMENT).envs(environment)
-            }
+            Program::PostLogin { words, environment } => command
+                .args(expanded(words))
+                .arg(format!("/proc/{}/exe", std::process::id()))
+                .envs(environment),
             Program::Extractor(words) => command.arg0("roost").arg(EXTRACTOR_ARGUMENT).args(words),
             Program::Sieve { arguments, sender, recipient, host, .. } => command.args(arguments).envs([
                 ("SENDER", sender),

@@ -87,7 +87,8 @@ impl Options {
 }
 
 impl Session<'_> {
-    pub fn to_json(&self) -> Value {
+    /// The JSON text. The user's own account comes first, because some clients open the first one.
+    pub fn encode(&self) -> String {
         let names = self.options.capabilities();
         let mut capabilities: Object = names.iter().map(|name| ((*name).to_owned(), json!({}))).collect();
         capabilities[CORE] = json!({
@@ -106,14 +107,15 @@ impl Session<'_> {
             capabilities[VAPID] = json!({ "applicationServerKey": key });
         }
 
-        let all = self.shared.iter().chain([&self.own]);
-        let accounts: Object = all.map(|account| (account.id.clone(), self.describe(account))).collect();
+        let member = |account: &Listed| format!("{}:{}", json!(account.id), self.describe(account));
+        let others = self.shared.iter().filter(|account| account.id != self.own.id);
+        let accounts: Vec<String> = [&self.own].into_iter().chain(others).map(member).collect();
+
         let primary: Object =
             names.iter().map(|name| ((*name).to_owned(), self.own.id.clone().into())).collect();
         let base = self.base;
-        json!({
+        let rest = json!({
             "capabilities": capabilities,
-            "accounts": accounts,
             "primaryAccounts": primary,
             "username": self.own.name,
             "apiUrl": format!("{base}/jmap/api"),
@@ -121,7 +123,9 @@ impl Session<'_> {
             "uploadUrl": format!("{base}/jmap/upload/{{accountId}}"),
             "eventSourceUrl": format!("{base}/jmap/events?types={{types}}&closeafter={{closeafter}}&ping={{ping}}"),
             "state": self.state,
-        })
+        });
+        // An `Object` would sort the accounts by id.
+        rest.to_string().replacen('{', &format!("{{\"accounts\":{{{}}},", accounts.join(",")), 1)
     }
 
     fn describe(&self, account: &Listed) -> Value {

@@ -38,6 +38,22 @@ pub(crate) struct Arguments {
     on_success_deactivate_script: bool,
 }
 
+impl Arguments {
+    /// The drafts of RFC 9661 deactivate with a null id. Other clients send null for every unused argument, so it
+    /// counts only in a call that would otherwise do nothing.
+    fn read(given: Object) -> Result<Self> {
+        let is_draft_form = given.get("onSuccessActivateScript").is_some_and(Value::is_null)
+            && !given.contains_key("onSuccessDeactivateScript");
+        let mut arguments: Self = parse(given)?;
+
+        let SetArguments { create, update, destroy, .. } = &arguments.standard;
+        if is_draft_form && create.is_empty() && update.is_empty() && destroy.is_empty() {
+            arguments.on_success_deactivate_script = true;
+        }
+        Ok(arguments)
+    }
+}
+
 /// The entry with the name of each script by its id, as of the last rename.
 fn renames_key() -> MetadataKey {
     MetadataKey::of_jmap("script-ids")
@@ -113,7 +129,7 @@ impl Account {
         let state = digest_of(&all);
 
         match method {
-            "SieveScript/set" => self.set_scripts(parse(arguments)?, state).await,
+            "SieveScript/set" => self.set_scripts(Arguments::read(arguments)?, state).await,
             "SieveScript/validate" => self.validate_script(&arguments).await,
             "SieveScript/changes" => parse::<ChangesArguments>(arguments)?.unless_changed(&state),
             "SieveScript/query" => parse::<SmallQuery<Window>>(arguments)?.respond(&QUERYABLE, &state, all),

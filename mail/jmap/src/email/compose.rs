@@ -76,7 +76,8 @@ struct PartReader {
 
 impl Draft {
     pub(crate) fn parse(new: &Object) -> Result<Self> {
-        let properties = new.iter().filter(|(name, _)| !BODY_PROPERTIES.contains(&name.as_str()));
+        let properties =
+            new.iter().filter(|(name, _)| *name != "@type" && !BODY_PROPERTIES.contains(&name.as_str()));
         let fields = header_fields(properties, HeaderProperty::of_email)?;
         if let Some((name, _)) =
             fields.iter().find(|(name, _)| name.to_ascii_lowercase().starts_with("content-"))
@@ -259,10 +260,15 @@ impl PartReader {
         };
         let kind =
             property::<String>(given, "type")?.unwrap_or_else(|| required_type.unwrap_or(default).to_owned());
-        let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+        let mut kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
         let is_valid = kind.split_once('/').is_some_and(|(top, sub)| is_token(top) && is_token(sub));
         let fits = kind.starts_with("multipart/") == matches!(content, PartContent::Multipart(_));
-        if !is_valid || !fits || required_type.is_some_and(|required| required != kind) {
+        // Browsers give a file no type, or one such as multipart/related for `.mht`.
+        let is_file = matches!(content, PartContent::Blob(_)) && is_line(&kind);
+        if is_file && !(is_valid && fits) {
+            default.clone_into(&mut kind);
+        }
+        if !(is_file || is_valid && fits) || required_type.is_some_and(|required| required != kind) {
             return Err(invalid_part("a part's type is invalid, or does not fit its content"));
         }
 
@@ -287,12 +293,6 @@ impl PartReader {
                     self.values.get(&id).filter(|value| !value.is_encoding_problem && !value.is_truncated);
                 let value =
                     value.ok_or_else(|| invalid_part("a partId has no complete value in bodyValues"))?;
-                if ["charset", "size"]
-                    .iter()
-                    .any(|name| given.get(*name).is_some_and(|value| !value.is_null()))
-                {
-                    return Err(invalid_part("a part with a partId has no charset and no size"));
-                }
 
                 self.text_bytes += value.value.len();
                 if self.text_bytes > crate::limits::REQUEST_BYTES_MAX {
@@ -313,6 +313,7 @@ impl PartReader {
 
 fn mime_fields(given: &Object, kind: String, content: &PartContent) -> Result<HeaderFields> {
     let checked = |name: &str, is_valid: fn(&str) -> bool| match property::<String>(given, name)? {
+        Some(text) if text.is_empty() => Ok(None),
         Some(text) if !is_valid(&text) => Err(invalid_part(&format!("a part's {name} is invalid"))),
         text => Ok(text),
     };
@@ -333,7 +334,8 @@ fn mime_fields(given: &Object, kind: String, content: &PartContent) -> Result<He
         disposition.attributes.extend(name.map(|name| ("filename".into(), name.into())));
         fields.push(("Content-Disposition", disposition.into()));
     }
-    fields.extend(checked("cid", is_bracketable)?.map(|id| ("Content-ID", MessageId::new(id).into())));
+    let id = checked("cid", |id| is_bracketable(unbracketed(id)))?;
+    fields.extend(id.map(|id| ("Content-ID", MessageId::new(unbracketed(&id).to_owned()).into())));
     fields.extend(checked("location", is_line)?.map(|url| ("Content-Location", Raw::new(url).into())));
 
     let languages: Vec<String> = property(given, "language")?.unwrap_or_default();
@@ -362,6 +364,11 @@ fn is_token(text: &str) -> bool {
 /// Whether the text can stand between angle brackets.
 pub(crate) fn is_bracketable(text: &str) -> bool {
     is_line(text) && !text.contains(['<', '>'])
+}
+
+/// Clients copy an id from a header field, together with its angle brackets.
+fn unbracketed(id: &str) -> &str {
+    id.trim().strip_prefix('<').and_then(|id| id.strip_suffix('>')).unwrap_or(id)
 }
 
 fn header_fields<'a>(
@@ -396,14 +403,25 @@ fn header_fields<'a>(
 }
 
 fn field_value(form: Form, value: &Value) -> Option<HeaderType<'static>> {
-    let bracketed =
-        || Vec::<String>::deserialize(value).ok().filter(|all| all.iter().all(|one| is_bracketable(one)));
+    let bracketed = || -> Option<Vec<String>> {
+        let all = Vec::<String>::deserialize(value).ok()?;
+        all.iter()
+            .map(|one| Some(unbracketed(one)).filter(|one| is_bracketable(one)).map(str::to_owned))
+            .collect()
+    };
     Some(match form {
         Form::Raw => {
             let unfolded = value.as_str()?.replace("\r\n ", " ").replace("\r\n\t", "\t");
             Raw::new(Some(unfolded.trim_start_matches(' ')).filter(|text| is_line(text))?.to_owned()).into()
         }
-        Form::Text => Text::new(value.as_str().filter(|text| is_line(text))?.to_owned()).into(),
+        Form::Text => Text::new(
+            value
+                .as_str()
+                .map(|text| text.trim_matches(['\r', '\n']))
+                .filter(|text| is_line(text))?
+                .to_owned(),
+        )
+        .into(),
         Form::Addresses => Address::new_list(addresses(Vec::deserialize(value).ok()?)?).into(),
         Form::GroupedAddresses => {
             let mut all = Vec::new();
@@ -432,7 +450,7 @@ fn addresses(all: Vec<EmailAddress>) -> Option<Vec<Address<'static>>> {
         (is_bracketable(&email) && name.as_deref().is_none_or(is_line))
             .then(|| Address::new_address(name, email))
     };
-    all.into_iter().map(valid).collect()
+    all.into_iter().flat_map(EmailAddress::unpasted).map(valid).collect()
 }
 
 #[cfg(test)]
@@ -475,6 +493,31 @@ mod tests {
             .map(|part| json!([part["name"], part["cid"], part["size"]]))
             .collect();
         assert_eq!(files, [json!([null, "i", 6]), json!(["Übersicht 1.csv", null, 6])]);
+    }
+
+    #[test]
+    fn a_draft_is_kept_if_its_fault_has_one_meaning() {
+        let to = |email: &str| json!({ "to": [{ "email": email }] });
+        let file = |name: &str, value: &str| json!({ "attachments": [{ "blobId": "B", name: value }] });
+        let carol = |name: &str| json!([{ "name": name, "email": "carol@x" }]);
+        let text = json!({ "bodyValues": { "t": { "value": "ü" } }, "textBody": [{ "partId": "t", "charset": "latin1", "size": 1 }] });
+
+        for (new, path, expected) in [
+            (to("Carol Smith <carol@x>"), "/to", carol("Carol Smith")),
+            (to(" Müller, Carol <carol@x>;\n"), "/to", carol("Müller, Carol")),
+            (to("\"Smith, C\" <carol@x>, dave@x"), "/to/1/email", json!("dave@x")),
+            (to("<carol@x>"), "/to/0/email", json!("carol@x")),
+            (file("type", "multipart/related"), "/attachments/0/type", json!("application/octet-stream")),
+            (file("type", ""), "/attachments/0/type", json!("application/octet-stream")),
+            (file("charset", ""), "/attachments/0/size", json!(0)),
+            (file("cid", "<i@x>"), "/attachments/0/cid", json!("i@x")),
+            (json!({ "inReplyTo": ["<a@x>"] }), "/inReplyTo", json!(["a@x"])),
+            (json!({ "@type": "Email", "subject": "pasted\r\n" }), "/subject", json!("pasted")),
+            (text, "/bodyValues/1/value", json!("ü")),
+        ] {
+            let written = parse(&new).unwrap().write(&BTreeMap::new(), 0, "example.org");
+            assert_eq!(json!(describe_message(&written).unwrap()).pointer(path), Some(&expected), "{new}");
+        }
     }
 
     #[test]

@@ -75,6 +75,34 @@ pub(crate) struct EmailAddress {
     pub(crate) email: String,
 }
 
+impl EmailAddress {
+    /// The addresses that a user has pasted into `email`, as in `Carol Smith <carol@example.net>, dave@example.net`.
+    pub(crate) fn unpasted(self) -> Vec<Self> {
+        let pasted = self.email.trim_matches(|letter: char| letter.is_whitespace() || ",;".contains(letter));
+        let one = |name: &str, email: &str| {
+            let name = Some(name.trim().to_owned()).filter(|name| !name.is_empty());
+            vec![Self { name: self.name.clone().or(name), email: email.trim().to_owned() }]
+        };
+        if !pasted.contains(['<', ',']) || pasted.contains(char::is_control) {
+            return one("", pasted);
+        }
+
+        match Address::exact_list(pasted.as_bytes(), ADDRESSES_MAX)
+            .map(|all| Vec::from_iter(all.iter().map(address)))
+        {
+            Some(all) if all.len() > 1 => all,
+            Some(all) => {
+                all.iter().flat_map(|only| one(only.name.as_deref().unwrap_or(""), &only.email)).collect()
+            }
+            // The name lacks the quotes that a comma in it needs.
+            None => match pasted.strip_suffix('>').and_then(|rest| rest.split_once('<')) {
+                Some((name, email)) if !name.contains('@') => one(name, email),
+                Some(_) | None => one("", pasted),
+            },
+        }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AddressGroup {
     pub(crate) name: Option<String>,

@@ -113,9 +113,10 @@ impl SetOutcome {
     }
 }
 
-/// Fails if a new object has a property that clients cannot set.
+/// Fails if a new object has a property that clients cannot set. Some add `@type`, which says nothing new.
 pub(crate) fn check_settable(new: &Object, settable: &[&str]) -> Result<()> {
-    let others: Vec<String> = new.keys().filter(|name| !settable.contains(&name.as_str())).cloned().collect();
+    let is_foreign = |name: &&String| *name != "@type" && !settable.contains(&name.as_str());
+    let others: Vec<String> = new.keys().filter(is_foreign).cloned().collect();
     if others.is_empty() {
         return Ok(());
     }

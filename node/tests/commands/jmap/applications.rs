@@ -163,3 +163,53 @@ fn doctor_names_the_mailboxes_that_applications_would_miss() {
     let report = run(&["--config", &config, "doctor", &directory], b"").stdout;
     assert!(report.contains("no mailbox for drafts, trash, junk"), "{report}");
 }
+
+#[test]
+fn the_session_is_also_behind_a_final_slash_and_lists_the_users_own_account_first() {
+    let server = Server::start();
+    for (owner, guest) in [(ADA, GRACE), (GRACE, ADA)] {
+        server.node.deliver_to(owner, "first");
+        server
+            .node
+            .roost(&[
+                "doveadm",
+                "acl",
+                "set",
+                "-u",
+                owner,
+                "INBOX",
+                &format!("user={guest}"),
+                "lookup",
+                "read",
+            ])
+            .ok();
+    }
+
+    for mut client in [server.ada(), server.grace()] {
+        let session = eventually("the shared account", || {
+            let session = client.http("GET", "/.well-known/jmap/", "", b"").unwrap();
+            (session.json()["accounts"].as_object().unwrap().len() == 2).then_some(session)
+        });
+        assert!(session.body.starts_with(format!(r#"{{"accounts":{{"{}":"#, client.account).as_bytes()));
+    }
+}
+
+#[test]
+fn a_null_id_deactivates_the_script_only_in_a_call_that_does_nothing_else() {
+    let server = Server::start();
+    let mut ada = server.ada();
+    let blob = ada.upload(b"keep;").unwrap();
+    let mut active_after = |arguments: serde_json::Value| {
+        ada.ok("SieveScript/set", arguments);
+        ada.ok("SieveScript/query", json!({ "filter": { "isActive": true } }))["ids"]
+            .as_array()
+            .unwrap()
+            .len()
+    };
+
+    let create = |name: &str| json!({ "s": { "name": name, "blobId": blob } });
+    assert_eq!(active_after(json!({ "create": create("one"), "onSuccessActivateScript": "#s" })), 1);
+    assert_eq!(active_after(json!({ "create": create("two"), "onSuccessActivateScript": null })), 1);
+    assert_eq!(active_after(json!({})), 1);
+    assert_eq!(active_after(json!({ "onSuccessActivateScript": null })), 0);
+}

@@ -32,6 +32,7 @@ const UNKNOWN_TYPE: &str = "application/octet-stream";
 pub(super) fn router() -> Router {
     Router::new()
         .route("/.well-known/jmap", get(session))
+        .route("/.well-known/jmap/", get(session))
         .route("/jmap/api", post(api))
         .route("/jmap/upload/{account}", post(upload))
         .route("/jmap/download/{account}/{blob}/", get(download))
@@ -127,7 +128,7 @@ async fn session(caller: Caller, headers: HeaderMap) -> Result<Response, Refusal
         shared: accounts.shared().await,
         state: accounts.session_state(),
     };
-    Ok(([(CONTENT_TYPE, JSON)], session.to_json().to_string()).into_response())
+    Ok(([(CONTENT_TYPE, JSON)], session.encode()).into_response())
 }
 
 async fn api(caller: Caller, headers: HeaderMap, body: Body) -> Result<Response, Refusal> {

@@ -469,6 +469,11 @@ impl Replicator {
         }
     }
 
+    /// Whether `name` is a peer site that answers, or has not been tried yet.
+    pub fn reaches(&self, name: &str) -> bool {
+        self.peers.iter().any(|peer| peer.name == name && !peer.is_down())
+    }
+
     /// Looks up a peer's slot by name.
     pub fn slot_of(&self, name: &str) -> Option<SiteId> {
         self.peers.iter().find(|peer| peer.name == name).map(|peer| peer.slot)

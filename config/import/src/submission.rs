@@ -22,7 +22,10 @@ impl Importer {
         let is_ipv6 = host.contains(':') && !host.starts_with('[');
         self.out
             .push("relay.to", if is_ipv6 { format!("[{host}]:{port}") } else { format!("{host}:{port}") });
-        self.copy(&[("submission_relay_trusted", "relay.xclient", flag)]);
+        self.copy(&[
+            ("submission_relay_trusted", "relay.xclient", flag),
+            ("submission_add_received_header", "relay.received_header", flag),
+        ]);
         self.relay_tls();
         self.relay_login();
     }

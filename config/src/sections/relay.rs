@@ -25,6 +25,8 @@ section! {
         /// Whether the MTA is told each client's user and address, by XCLIENT. An MTA that does not offer it gets no
         /// mail from clients.
         xclient: bool = false,
+        /// Whether the submission service adds a Received field, which shows recipients the client's address.
+        received_header: bool = true,
     }
 }
 

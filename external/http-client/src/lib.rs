@@ -16,7 +16,7 @@ use ureq::http::Uri;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, TcpConnector};
 
-pub use public::{PublicClient, is_public};
+pub use public::{PostReply, PublicClient, is_public};
 pub use tls::{TlsConfig, tls_config};
 
 const REPLY_BYTES_MAX: u64 = 1 << 20;

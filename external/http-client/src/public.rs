@@ -128,20 +128,29 @@ impl PublicClient {
         })
     }
 
-    /// Returns the status of the reply.
     pub fn post(
         &self,
         url: &str,
         headers: &[(&str, String)],
         body: &[u8],
         timeout: Duration,
-    ) -> Result<u16, Error> {
+    ) -> Result<PostReply, Error> {
         let mut request = self.agent.post(url).config().timeout_global(Some(timeout)).build();
         for (name, value) in headers {
             request = request.header(*name, value);
         }
-        Ok(request.send(body)?.status().as_u16())
+
+        let reply = request.send(body)?;
+        let retry_after = reply.headers().get("Retry-After").and_then(|value| value.to_str().ok());
+        Ok(PostReply { status: reply.status().as_u16(), retry_after: retry_after.map(str::to_owned) })
     }
+}
+
+#[derive(Debug)]
+pub struct PostReply {
+    pub status: u16,
+    /// Seconds, or a date (RFC 9110 §10.2.3).
+    pub retry_after: Option<String>,
 }
 
 #[cfg(test)]

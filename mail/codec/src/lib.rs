@@ -13,3 +13,4 @@ pub mod lmtp;
 pub mod managesieve;
 pub mod pop3;
 pub mod sasl;
+pub mod smtp;

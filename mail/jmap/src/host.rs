@@ -140,8 +140,8 @@ pub struct Envelope {
 pub enum NotSent {
     Later(String),
     Never(String),
-    NoRecipient {
-        address: String,
+    NoRecipients {
+        addresses: Vec<String>,
         reply: String,
     },
     TooLarge {

@@ -2,6 +2,7 @@
 //! node sends the pushes.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use account::snapshot::metadata::MetadataKey;
@@ -31,6 +32,25 @@ pub struct PushCredential {
     pub kind: CredentialKind,
     /// Changes when the user databases no longer accept these credentials.
     pub mark: String,
+    /// Who has last used them for the subscription. Release 0.4.0 does not record it.
+    #[serde(default)]
+    pub client: Option<PushClient>,
+}
+
+impl PushCredential {
+    fn is_same_as(&self, other: &Self) -> bool {
+        self.login == other.login && self.kind == other.kind && self.mark == other.mark
+    }
+}
+
+/// Where a client has connected from, and to which site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushClient {
+    pub site: String,
+    pub remote: IpAddr,
+    /// The other end of its socket.
+    pub peer: IpAddr,
+    pub tls: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,7 +138,10 @@ impl Account {
 
     fn own_push(&self, credential: Option<&PushCredential>) -> Result<BTreeMap<String, PushSubscription>> {
         let mut all = PushSubscription::all_of(&*self.host.snapshot()?);
-        all.retain(|_, one| Some(&one.credential) == credential && one.expires_s > self.host.now().unix_s());
+        all.retain(|_, one| {
+            credential.is_some_and(|own| own.is_same_as(&one.credential))
+                && one.expires_s > self.host.now().unix_s()
+        });
         Ok(all)
     }
 
@@ -233,6 +256,7 @@ impl Account {
         subscription.is_verified |= code.is_some();
         subscription.expires_s = self.expiry_of(&new)?;
         subscription.types = property(&new, "types")?;
+        subscription.credential.client = credential.and_then(|credential| credential.client.clone());
 
         self.store_push(id, Some(&subscription)).await?;
         Ok(utc_date(subscription.expires_s))

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::blob::message_blob;
-use crate::email::header::{address, addresses};
+use crate::email::header::{EmailAddress, address, addresses};
 use crate::email::is_bracketable;
 use crate::limits::RECIPIENTS_MAX;
 use crate::standard::get::GetArguments;
@@ -158,8 +158,8 @@ impl Account {
         self.host.submit(envelope, message).await.map_err(|failure| match failure {
             NotSent::Later(why) => ErrorKind::ForbiddenToSend.because(format!("try again later: {why}")),
             NotSent::Never(why) => ErrorKind::ForbiddenToSend.because(why),
-            NotSent::NoRecipient { address, reply } => {
-                ErrorKind::InvalidRecipients.because(reply).naming(vec![address])
+            NotSent::NoRecipients { addresses, reply } => {
+                ErrorKind::InvalidRecipients.because(reply).naming(addresses)
             }
             NotSent::TooLarge { bytes_max } => {
                 ErrorKind::TooLarge.because("the message is too large").beyond(bytes_max)
@@ -231,10 +231,10 @@ impl Account {
                     ErrorKind::ForbiddenMailFrom.because("mailFrom is not an address of this account")
                 );
             }
-            envelope = Envelope {
-                sender: mail_from.email,
-                recipients: rcpt_to.into_iter().map(|address| address.email).collect(),
-            };
+            let recipients =
+                rcpt_to.into_iter().flat_map(|to| EmailAddress { name: None, email: to.email }.unpasted());
+            envelope =
+                Envelope { sender: mail_from.email, recipients: recipients.map(|to| to.email).collect() };
         }
 
         let mut seen = BTreeSet::new();

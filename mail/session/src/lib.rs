@@ -1,8 +1,8 @@
-//! IMAP, POP3, LMTP and ManageSieve sessions as state machines, with one module per protocol, as in `codec`.
+//! IMAP, POP3, LMTP, ManageSieve and submission sessions as state machines, with one module per protocol, as in `codec`.
 //!
 //! A session does no I/O and takes the time as an argument. It consumes client bytes and backend replies, and
 //! produces output bytes and backend requests. A driver in `node` owns the socket, the clock and the threads.
-//! This file and `backend` define the interface between that driver and all four protocols.
+//! This file and `backend` define the interface between that driver and the protocols that use an account.
 //!
 //! Invariants:
 //! - `handle` never blocks or fails, and nothing else runs between it and the next `poll`.
@@ -40,6 +40,7 @@ pub mod managesieve;
 mod outbox;
 pub mod pop3;
 pub mod refused;
+pub mod submission;
 
 /// Maximum bytes of output in flight before a session waits for [`Input::Drained`].
 pub const OUTPUT_HIGH: usize = 256 * 1024;

@@ -20,6 +20,8 @@ pub struct Delivery<'a> {
     pub sender: &'a str,
     /// `RCPT TO`, without brackets.
     pub recipient: &'a str,
+    /// `ORCPT`, which the `envelope` test takes for the recipient.
+    pub original_recipient: Option<&'a str>,
     /// Separates user and detail in a local part. Empty disables subaddressing.
     pub delimiter: &'a str,
     /// The current time, in seconds since the Unix epoch.
@@ -42,7 +44,7 @@ pub struct RunOptions {
     pub creates_mailboxes: bool,
     /// Whether `vacation` replies only to mail that names the user (RFC 5230 §4.5).
     pub vacation_checks_recipient: bool,
-    /// The header field whose address the `envelope` test takes for the recipient.
+    /// The header field whose address stands in for a missing `ORCPT`.
     pub original_recipient_header: Option<String>,
     /// The items `vnd.dovecot.config.NAME`.
     pub environment: std::collections::BTreeMap<String, String>,

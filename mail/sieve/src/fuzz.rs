@@ -44,6 +44,7 @@ pub fn script(text: &[u8], mail: &[u8]) {
 
     let mail = Mail { octets: mail, size: mail.len() as u64 };
     let delivery = Delivery {
+        original_recipient: None,
         sender: "sender@example.org",
         recipient: "a+b@example.org",
         delimiter: "+",

@@ -159,7 +159,9 @@ impl EnvelopeTest {
         for part in &self.envelope {
             let address = match part {
                 EnvelopePart::From => run.delivery.sender,
-                EnvelopePart::To => original.as_deref().unwrap_or(run.delivery.recipient),
+                EnvelopePart::To => {
+                    run.delivery.original_recipient.or(original.as_deref()).unwrap_or(run.delivery.recipient)
+                }
             };
             if address.is_empty() {
                 // "The null reverse-path is matched against as the empty string, regardless of the

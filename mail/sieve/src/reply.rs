@@ -158,6 +158,7 @@ mod tests {
     #[test]
     fn a_reply_references_the_original_message() {
         let wire = draft().render(Delivery {
+            original_recipient: None,
             sender: "",
             recipient: "ada@example.org",
             delimiter: "+",

@@ -81,6 +81,7 @@ impl RecipientDelivery {
             address: self.envelope.recipient.to_string(),
             ignores_quota: self.append.ignores_quota,
             ignores_detail: self.envelope.ignores_detail,
+            original_address: self.envelope.original_recipient.as_deref().map(str::to_owned),
         }
     }
 }

@@ -7,7 +7,7 @@ use super::session::EdgeLogin;
 use crate::frontend::edge_protocol::{EdgeRequest, LoginReply};
 use crate::frontend::stream::Stream;
 use crate::frontend::submission::SmtpClient;
-use crate::frontend::submission::login::{self, CredentialCheck};
+use crate::frontend::submission::login::{self, AcceptedClient, CredentialCheck};
 use crate::relay::Offers;
 
 impl CredentialCheck for EdgeLogin<'_> {
@@ -44,12 +44,11 @@ impl EdgeLogin<'_> {
     pub(super) async fn relay_submission(mut self, mut stream: Stream) -> CloseReason {
         let listeners = &self.edge.listeners;
         let mut client = SmtpClient::new(&mut stream, listeners);
-        let host_name = match login::run(&mut client, &mut self).await {
-            Ok(host_name) => host_name,
+        let AcceptedClient { host_name, unread } = match login::run(&mut client, &mut self).await {
+            Ok(accepted) => accepted,
             Err(closing) => return closing,
         };
 
-        let unread = client.take_unread().freeze();
         if let Some(mut link) = self.link
             && let Ok(LoginReply::Opened) =
                 link.request(&EdgeRequest::OpenSubmission { host_name }, self.input_ended).await

@@ -42,15 +42,18 @@ impl Mta {
         };
         let (sent, answer) = (Arc::clone(&mta.sent), Arc::clone(&mta.answer));
         let silence = Arc::clone(&mta.silence);
+        let reply_to_rcpt = move |to: &str| {
+            let _ = asking.send(to.to_owned());
+            drop(silence.lock());
+            let answer = *answer.lock();
+            answer(to)
+        };
         std::thread::spawn(move || {
             for stream in listener.incoming() {
+                let sent = Arc::clone(&sent);
+                let reply_to_rcpt = reply_to_rcpt.clone();
                 // Writes fail if the node has been killed.
-                let _ = serve(&stream.unwrap(), &sent, &|to| {
-                    let _ = asking.send(to.to_owned());
-                    drop(silence.lock());
-                    let answer = *answer.lock();
-                    answer(to)
-                });
+                std::thread::spawn(move || serve(&stream.unwrap(), &sent, &reply_to_rcpt));
             }
         });
         mta
@@ -99,6 +102,8 @@ fn serve(
                 return Ok(());
             }
             say("250 2.0.0 queued")?;
+        } else if line == "RSET" {
+            say("250 OK")?;
         } else if line.starts_with("EHLO [127.0.0.1]") {
             say("250-mx\r\n250-SIZE\r\n250 8BITMIME")?;
         } else {

@@ -173,6 +173,7 @@ fn an_owner_refuses_an_inline_message_that_is_corrupt_or_too_long() {
                 delivery: None,
                 ignores_quota: false,
                 ignores_detail: false,
+                original_address: None,
             }],
             message: relay::Message {
                 name: String::new(),

@@ -174,6 +174,8 @@ pub struct Recipient {
     pub address: String,
     pub ignores_quota: bool,
     pub ignores_detail: bool,
+    /// The ORCPT address.
+    pub original_address: Option<String>,
 }
 
 /// The owner's reply to a delivery.
@@ -331,6 +333,7 @@ impl Envelope {
             address: recipient.address.clone(),
             ignores_quota: recipient.ignores_quota,
             ignores_detail: recipient.ignores_detail,
+            original_address: recipient.original_address.clone(),
         };
         wire::Envelope {
             version: VERSION,
@@ -356,16 +359,32 @@ impl Envelope {
         }
 
         let recipient = |recipient: wire::Recipient| {
-            let wire::Recipient { user, mailbox, delivery_key, address, ignores_quota, ignores_detail } =
-                recipient;
+            let wire::Recipient {
+                user,
+                mailbox,
+                delivery_key,
+                address,
+                ignores_quota,
+                ignores_detail,
+                original_address,
+            } = recipient;
             let fits = !user.is_empty()
                 && user.len() <= USER_BYTES_MAX
                 && mailbox.len() <= MAILBOX_BYTES_MAX
-                && address.len() <= ADDRESS_BYTES_MAX;
+                && address.len() <= ADDRESS_BYTES_MAX
+                && original_address.as_ref().is_none_or(|address| address.len() <= ADDRESS_BYTES_MAX);
             if !fits {
                 return Err("an invalid recipient");
             }
-            Ok(Recipient { user, mailbox, delivery: delivery_key, address, ignores_quota, ignores_detail })
+            Ok(Recipient {
+                user,
+                mailbox,
+                delivery: delivery_key,
+                address,
+                ignores_quota,
+                ignores_detail,
+                original_address,
+            })
         };
 
         let recipients = recipients.into_iter().map(recipient).collect::<Result<_, _>>()?;

@@ -327,6 +327,7 @@ fn envelope(users: &[&str]) -> Envelope {
     let recipient = |user: &&str| relay::Recipient {
         ignores_quota: false,
         ignores_detail: false,
+        original_address: None,
         user: (*user).to_owned(),
         mailbox: "INBOX".into(),
         delivery: Some(9),

@@ -16,6 +16,14 @@ pub enum Proof {
     Token { mechanism: Mechanism, token: Password },
 }
 
+/// A user who is asked about without a new login.
+#[derive(Clone, Copy)]
+pub enum Applicant<'a> {
+    LoggedIn(&'a UserRecord, &'a Proof),
+    /// Only the name of an earlier login is known. [`Authenticator::login_mark`] tells whether its credentials hold.
+    Absent(&'a str),
+}
+
 /// Whether a change of the main password changes a [mark](Authenticator::login_mark).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkScope {
@@ -73,21 +81,55 @@ impl Authenticator {
         Ok(if has_tickets { Prospect::Possible } else { prospect })
     }
 
-    /// Whether the client that has logged in as `record` would also be admitted by the service in `facts`. The
-    /// services of an app password limit only where it logs in.
+    /// The user, if the passdbs and the login hook would admit the client in `facts` to its service.
     pub async fn admits_too(
+        &self,
+        applicant: Applicant<'_>,
+        facts: &LoginContext,
+    ) -> Result<Option<UserRecord>, Unavailable> {
+        let outcome = match applicant {
+            Applicant::LoggedIn(record, proof) => self.check_again(record, proof, facts).await?,
+            Applicant::Absent(name) => self.check_address(name, facts).await?,
+        };
+
+        match self.apply_hook(outcome, facts).await {
+            LoginOutcome::Ok(record) => Ok(Some(record)),
+            LoginOutcome::TemporaryFailure(why) => Err(Unavailable(why)),
+            LoginOutcome::BadCredentials | LoginOutcome::Disabled | LoginOutcome::PlaintextForbidden => {
+                Ok(None)
+            }
+        }
+    }
+
+    async fn check_address(&self, name: &str, facts: &LoginContext) -> Result<LoginOutcome, Unavailable> {
+        let names = self.split_names(name);
+        let Some(record) = self.lookup(names.acting_as.unwrap_or(names.user)).await? else {
+            return Ok(LoginOutcome::Disabled);
+        };
+
+        if let Some(lookup) = self.login_lookup(names, None, facts)
+            && let Some(entry) = self.credentials(&lookup.without_password()).await?
+            && !entry.allows_address(facts.remote, facts.peer)
+        {
+            return Ok(LoginOutcome::Disabled);
+        }
+        Ok(LoginOutcome::Ok(record))
+    }
+
+    /// The services of an app password limit only where it logs in.
+    async fn check_again(
         &self,
         record: &UserRecord,
         proof: &Proof,
         facts: &LoginContext,
-    ) -> Result<bool, Unavailable> {
-        let outcome = match proof {
+    ) -> Result<LoginOutcome, Unavailable> {
+        Ok(match proof {
             Proof::Password { user, .. } if record.app_password.is_some() => {
                 let Some(lookup) = self.login_lookup(self.split_names(user), None, facts) else {
-                    return Ok(false);
+                    return Ok(LoginOutcome::Disabled);
                 };
                 let Some((record, AppAccess::Allowed)) = self.app_user(&lookup, Some(*facts)).await? else {
-                    return Ok(false);
+                    return Ok(LoginOutcome::Disabled);
                 };
                 LoginOutcome::Ok(record)
             }
@@ -95,18 +137,10 @@ impl Authenticator {
                 self.check(self.split_names(user), Mechanism::Plain, password, facts).await?
             }
             Proof::Token { mechanism, token } => {
-                let Some(user) = self.token_user(token).await? else { return Ok(false) };
+                let Some(user) = self.token_user(token).await? else { return Ok(LoginOutcome::Disabled) };
                 self.check(LoginNames { user: &user, acting_as: None }, *mechanism, token, facts).await?
             }
-        };
-
-        match self.apply_hook(outcome, facts).await {
-            LoginOutcome::Ok(_) => Ok(true),
-            LoginOutcome::TemporaryFailure(why) => Err(Unavailable(why)),
-            LoginOutcome::BadCredentials | LoginOutcome::Disabled | LoginOutcome::PlaintextForbidden => {
-                Ok(false)
-            }
-        }
+        })
     }
 
     /// A digest of what the databases tell about a login without its password. It changes when the user is locked or

@@ -1,6 +1,7 @@
 //! LMTP commands (RFC 2033 §4, RFC 5321 §4.1, RFC 3030 §2).
 
 use super::{Address, BadAddress, Reply, Sender};
+use crate::smtp::xtext;
 
 /// Maximum length of a command, excluding the line ending. RFC 5321 §4.5.3.1.4 requires 512, and extensions
 /// add to that.
@@ -11,7 +12,7 @@ pub const COMMAND_BYTES_MAX: usize = 4096;
 pub enum Command {
     Lhlo(String),
     Mail(Mail),
-    Rcpt(Address),
+    Rcpt(Recipient),
     Data,
     /// Exactly `size` octets of raw data follow (RFC 3030 §2).
     Bdat {
@@ -34,6 +35,14 @@ pub struct Mail {
     pub body: Option<Body>,
     /// RFC 6531.
     pub smtputf8: bool,
+}
+
+/// `RCPT TO:<...>` and its supported parameter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recipient {
+    pub address: Address,
+    /// The address to which the mail was first sent (ORCPT, RFC 3461 §4.2).
+    pub original: Option<Address>,
 }
 
 /// The value of the BODY parameter (RFC 6152, RFC 3030).
@@ -107,7 +116,10 @@ impl Command {
         match self {
             Self::Lhlo(name) => format!("LHLO {name}"),
             Self::Mail(mail) => mail.encode(),
-            Self::Rcpt(address) => format!("RCPT TO:<{address}>"),
+            Self::Rcpt(Recipient { address, original: None }) => format!("RCPT TO:<{address}>"),
+            Self::Rcpt(Recipient { address, original: Some(original) }) => {
+                format!("RCPT TO:<{address}> ORCPT=rfc822;{}", xtext::encode(&original.to_string()))
+            }
             Self::Data => "DATA".to_owned(),
             Self::Bdat { size, last } => format!("BDAT {size}{}", if *last { " LAST" } else { "" }),
             Self::Rset => "RSET".to_owned(),
@@ -190,14 +202,23 @@ fn body(value: &str) -> Result<Body, LmtpSyntaxError> {
 fn rcpt(rest: &str) -> Result<Command, LmtpSyntaxError> {
     let path = after_keyword(rest, "TO:").ok_or(LmtpSyntaxError::Arguments)?;
     let (to, rest) = Address::parse_recipient(path).map_err(|BadAddress| LmtpSyntaxError::Recipient)?;
-    for (name, _) in parameters(rest)? {
+    let mut original = None;
+    for (name, value) in parameters(rest)? {
         match name.as_str() {
             // The MTA generates delivery status notifications (RFC 3461).
-            "NOTIFY" | "ORCPT" => {}
+            "NOTIFY" => {}
+            "ORCPT" => original = original_recipient(value),
             _ => return Err(LmtpSyntaxError::Parameter),
         }
     }
-    to.map(Command::Rcpt).ok_or(LmtpSyntaxError::Recipient)
+    to.map(|address| Command::Rcpt(Recipient { address, original })).ok_or(LmtpSyntaxError::Recipient)
+}
+
+/// A value that cannot be read is ignored, so that the mail does not bounce.
+fn original_recipient(value: &str) -> Option<Address> {
+    let path = format!("<{}>", xtext::decode(after_keyword(value, "rfc822;")?)?);
+    let (address, rest) = Address::parse_recipient(&path).ok()?;
+    address.filter(|_| rest.is_empty())
 }
 
 fn digits(text: &str) -> Result<u64, LmtpSyntaxError> {
@@ -280,8 +301,23 @@ mod tests {
         for local in ["ada+x..y", "ada+x:y", "ada+x y", "ada+(x)", "ada+x,y", "ada+"] {
             for path in [format!("{local}@example.org"), format!("\"{local}\"@example.org")] {
                 let Ok(Command::Rcpt(to)) = parse(&format!("RCPT TO:<{path}>")) else { panic!("{path}") };
-                assert_eq!(to.unquoted(), format!("{local}@example.org"));
+                assert_eq!(to.address.unquoted(), format!("{local}@example.org"));
             }
+        }
+    }
+
+    #[test]
+    fn the_original_recipient_is_read_if_it_is_an_address() {
+        for (value, expected) in [
+            ("RFC822;info+2Bx@b", Some("info+x@b")),
+            ("x400;info@b", None),
+            ("rfc822;a+0D@b", None),
+            ("rfc822;a+", None),
+        ] {
+            let Ok(Command::Rcpt(to)) = parse(&format!("RCPT TO:<a@b> ORCPT={value}")) else {
+                panic!("{value}")
+            };
+            assert_eq!(to.original.map(|address| address.to_string()).as_deref(), expected);
         }
     }
 

@@ -5,7 +5,7 @@ mod data;
 mod path;
 mod reply;
 
-pub use command::{Body, COMMAND_BYTES_MAX, Command, LmtpSyntaxError, Mail};
+pub use command::{Body, COMMAND_BYTES_MAX, Command, LmtpSyntaxError, Mail, Recipient};
 pub use data::DataReader;
 pub use path::{Address, BadAddress, Sender};
 pub use reply::Reply;

@@ -29,6 +29,8 @@ pub struct Envelope {
     pub sender: Arc<str>,
     /// The `RCPT TO` address.
     pub recipient: Arc<str>,
+    /// The address to which the mail was first sent, if the MTA has named it.
+    pub original_recipient: Option<Arc<str>>,
     /// The value of the `Message-ID` field, for the log; empty if there is none.
     pub message_id: Arc<str>,
     /// If true, the detail in `recipient` names no mailbox.

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use account::api;
-use codec::lmtp::{Address, Reply};
+use codec::lmtp::{Recipient, Reply};
 use model::{DeliveryKey, MailboxName};
 use store::spool::Spooled;
 
@@ -24,7 +24,7 @@ pub(super) struct Delivering {
     /// The envelope sender, or empty if there is none.
     sender: Arc<str>,
     message_id: Arc<str>,
-    recipients: Vec<(Address, RecipientId)>,
+    recipients: Vec<(Recipient, RecipientId)>,
     requested: usize,
     replies: Vec<Option<Reply>>,
     replied: usize,
@@ -106,7 +106,7 @@ impl Lmtp {
         let Mode::Delivering(delivering) = &mut self.mode else { return };
         let Some(at) = delivering.open.iter().position(|(pending, _)| *pending == ticket) else { return };
         let (_, index) = delivering.open.swap_remove(at);
-        let Some((address, _)) = delivering.recipients.get(index) else { return };
+        let Some((Recipient { address, .. }, _)) = delivering.recipients.get(index) else { return };
         let Some(reply) = delivering.replies.get_mut(index) else { return };
 
         *reply = Some(match outcome {
@@ -119,7 +119,7 @@ impl Lmtp {
 impl Delivering {
     /// The delivery request for the recipient at `index`, if there is one.
     fn request(&self, index: usize) -> Option<BackendRequest> {
-        let (address, recipient) = self.recipients.get(index)?;
+        let (Recipient { address, original }, recipient) = self.recipients.get(index)?;
         let address = address.to_string();
         let key = self.queue_id.as_ref().map(|id| DeliveryKey::derive(id, &address.to_lowercase()));
 
@@ -137,6 +137,7 @@ impl Delivering {
             ignores_detail: false,
             sender: Arc::clone(&self.sender),
             recipient: address.into(),
+            original_recipient: original.as_ref().map(|address| address.to_string().into()),
             message_id: Arc::clone(&self.message_id),
         };
         Some(BackendRequest::Delivery(DeliveryRequest::Deliver { recipient: *recipient, append, envelope }))

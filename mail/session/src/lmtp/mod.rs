@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use codec::line::{Line, LineReader};
-use codec::lmtp::{self, Address, COMMAND_BYTES_MAX, Command, DataReader, Mail, Reply};
+use codec::lmtp::{self, COMMAND_BYTES_MAX, Command, DataReader, Mail, Recipient, Reply};
 use store::spool::Spooled;
 
 use deliver::Delivering;
@@ -74,7 +74,7 @@ enum Mode {
         last: bool,
     },
     /// Waiting for a recipient lookup.
-    Finding(Ticket, Address),
+    Finding(Ticket, Recipient),
     /// Waiting for the spool to finish the message.
     Finishing(Ticket),
     Delivering(Box<Delivering>),
@@ -86,7 +86,7 @@ enum Mode {
 
 struct Transaction {
     mail: Mail,
-    recipients: Vec<(Address, RecipientId)>,
+    recipients: Vec<(Recipient, RecipientId)>,
     header: Vec<u8>,
     size: u64,
     /// True once spooling has started.
@@ -240,7 +240,7 @@ impl Lmtp {
         match command {
             Command::Lhlo(name) => self.lhlo(name),
             Command::Mail(mail) => self.mail(mail),
-            Command::Rcpt(address) => self.rcpt(address),
+            Command::Rcpt(to) => self.rcpt(to),
             Command::Data => self.data(),
             Command::Bdat { size, last } => self.bdat(size, last),
             Command::Rset => {
@@ -316,7 +316,7 @@ impl Lmtp {
         }
     }
 
-    fn rcpt(&mut self, address: Address) {
+    fn rcpt(&mut self, to: Recipient) {
         let Some(transaction) = &self.transaction else {
             self.respond(503, "5.5.1", "MAIL first");
             return;
@@ -328,23 +328,23 @@ impl Lmtp {
             self.respond(452, "4.5.3", "Too many recipients, send the rest in another transaction");
         } else {
             let ticket = self.out.request(BackendRequest::Delivery(DeliveryRequest::FindRecipient {
-                address: address.unquoted(),
+                address: to.address.unquoted(),
             }));
-            self.mode = Mode::Finding(ticket, address);
+            self.mode = Mode::Finding(ticket, to);
         }
     }
 
-    fn on_recipient(&mut self, address: Address, found: Result<RecipientId, RecipientRefused>) {
+    fn on_recipient(&mut self, to: Recipient, found: Result<RecipientId, RecipientRefused>) {
         self.mode = Mode::Commands;
         match found {
             Ok(recipient) => {
                 if let Some(transaction) = &mut self.transaction {
-                    transaction.recipients.push((address, recipient));
+                    transaction.recipients.push((to, recipient));
                 }
                 self.respond(250, "2.1.5", "OK");
             }
             Err(RecipientRefused::UnknownUser) => {
-                let text = format!("<{address}> User doesn't exist here");
+                let text = format!("<{}> User doesn't exist here", to.address);
                 self.reply(&Reply::new(550, Some("5.1.1"), text));
             }
             Err(RecipientRefused::BadAddress) => self.respond(553, "5.1.3", "Bad recipient address"),
@@ -525,10 +525,10 @@ impl Lmtp {
 
     fn answered(&mut self, ticket: Ticket, answer: BackendReply) {
         match (&self.mode, answer) {
-            (Mode::Finding(pending, address), BackendReply::Delivery(DeliveryReply::Recipient(found)))
+            (Mode::Finding(pending, to), BackendReply::Delivery(DeliveryReply::Recipient(found)))
                 if *pending == ticket =>
             {
-                self.on_recipient(address.clone(), found)
+                self.on_recipient(to.clone(), found)
             }
             // The lookup was abandoned.
             (_, BackendReply::Delivery(DeliveryReply::Recipient(_))) => {}

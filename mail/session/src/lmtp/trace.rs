@@ -28,7 +28,7 @@ impl Lmtp {
         let mut fields = String::new();
         let Some(transaction) = &self.transaction else { return fields };
         let wanted = self.options.trace;
-        let lone = if let [(address, _)] = transaction.recipients.as_slice() { Some(address) } else { None };
+        let lone = if let [(to, _)] = transaction.recipients.as_slice() { Some(&to.address) } else { None };
 
         if wanted.return_path {
             let mut sender = transaction.mail.from.to_string();

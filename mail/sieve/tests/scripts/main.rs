@@ -94,6 +94,7 @@ impl Ada {
         let scripts: Vec<Script> = scripts.iter().map(|script| read(script)).collect();
         let mail = Mail { octets: mail.as_bytes(), size: mail.len() as u64 };
         let delivery = Delivery {
+            original_recipient: None,
             sender: self.sender,
             recipient: self.recipient,
             delimiter: "+",

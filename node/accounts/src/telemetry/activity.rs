@@ -1,4 +1,4 @@
-//! The record of what recently happened to users on this node: logins, deliveries, moves and expunges.
+//! The record of what recently happened to users on this node: logins, deliveries, submissions, moves and expunges.
 //!
 //! Records are JSON lines in the state directory. A series has two files; when the newer one is full, it replaces the
 //! older one. Logins have a series of their own, so that password guessing cannot push the deliveries out.
@@ -39,6 +39,8 @@ pub enum ActivityKind {
     Expunge,
     MailboxRenamed,
     MailboxDeleted,
+    Submission,
+    SubmissionRefused,
 }
 
 /// One thing that happened to a user.
@@ -80,6 +82,9 @@ pub struct Activity {
     /// The reason for a refusal
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
+    /// The relay's reply to a submitted message, which has its queue id
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reply: Option<String>,
 }
 
 impl Activity {
@@ -95,8 +100,9 @@ impl Activity {
         let Some(recorder) = RECORDER.get() else { return };
         self.unix_ms = time::unix_us() / 1000;
         self.node = recorder.node;
-        for text in
-            [&mut self.from, &mut self.message_id, &mut self.sieve, &mut self.why].into_iter().flatten()
+        for text in [&mut self.from, &mut self.message_id, &mut self.sieve, &mut self.why, &mut self.reply]
+            .into_iter()
+            .flatten()
         {
             text.truncate(text.floor_char_boundary(TEXT_CHARACTERS_MAX));
         }

@@ -14,7 +14,7 @@ pub const LIMIT_DEFAULT: usize = 100;
 #[serde(rename_all = "lowercase")]
 pub enum Topic {
     Logins,
-    /// Deliveries, moves and expunges
+    /// Deliveries, sent messages, moves and expunges
     Mail,
 }
 
@@ -23,7 +23,7 @@ pub struct ListActivity {
     /// It need not exist, because that can be why a login fails.
     pub user: String,
     pub only: Option<Topic>,
-    /// Text in the sender, the Message-ID, a mailbox or the client's address.
+    /// Text in the sender, the Message-ID, a mailbox, the client's address or the relay's reply.
     pub matching: Option<String>,
     pub limit: usize,
 }
@@ -80,9 +80,9 @@ impl ListActivity {
     }
 
     fn wants(&self, activity: &Activity) -> bool {
-        let Activity { from, message_id, mailbox, to, remote, .. } = activity;
+        let Activity { from, message_id, mailbox, to, remote, reply, .. } = activity;
         let matches = |wanted: &String| {
-            let mut texts = [from, message_id, mailbox, to, remote].into_iter().flatten();
+            let mut texts = [from, message_id, mailbox, to, remote, reply].into_iter().flatten();
             texts.any(|text| text.to_lowercase().contains(&wanted.to_lowercase()))
         };
         self.only.is_none_or(|topic| (topic == Topic::Logins) == activity.is_login())

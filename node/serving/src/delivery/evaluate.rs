@@ -196,6 +196,7 @@ impl SieveInput {
         let delivery = Delivery {
             sender: &self.envelope.sender,
             recipient: &self.envelope.recipient,
+            original_recipient: self.envelope.original_recipient.as_deref(),
             delimiter: &self.delimiter,
             now: self.now_s,
             zone_minutes: self.zone_minutes,

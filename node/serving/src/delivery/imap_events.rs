@@ -199,6 +199,7 @@ impl Filter {
             recipient: user,
             message_id: "".into(),
             ignores_detail: false,
+            original_recipient: None,
         };
         let report = DeliveryReport::default();
         let mut arrival =

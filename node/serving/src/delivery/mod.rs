@@ -579,7 +579,7 @@ impl Filter {
                 if self.config.redirect_from_recipient && !sender.is_empty() { recipient } else { sender };
 
             match relay.send(Letter { sender, recipients: &[to], message, client: None }, until).await {
-                Ok(()) => {
+                Ok(_) => {
                     arrival.report.action(format!("redirect {to}"));
                     if index + 1 < redirects.len() {
                         self.record_history_best_effort(arrival, vec![done(step)]).await;
@@ -589,7 +589,7 @@ impl Filter {
                 }
                 Err(
                     why @ (SendError::Never(_)
-                    | SendError::NoRecipient { .. }
+                    | SendError::NoRecipients { .. }
                     | SendError::TooLarge { .. }
                     | SendError::TooManyRecipients { .. }),
                 ) => {
@@ -639,7 +639,7 @@ impl Filter {
             };
             let message = Outgoing::generated(&self.threads, message);
             match relay.send(Letter { sender, recipients: &[&to], message, client: None }, until).await {
-                Ok(()) => {
+                Ok(_) => {
                     let action = if remembered.is_some() { "vacation" } else { "notify" };
                     arrival.report.action(format!("{action} {to}"));
                 }

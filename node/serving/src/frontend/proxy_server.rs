@@ -328,6 +328,7 @@ impl ProxyServer {
                 recipient: recipient.address.as_str().into(),
                 message_id,
                 ignores_detail: recipient.ignores_detail,
+                original_recipient: recipient.original_address.as_deref().map(Arc::from),
             });
             async move {
                 match found {

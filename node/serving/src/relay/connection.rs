@@ -1,10 +1,10 @@
 //! One SMTP connection to an MTA (RFC 5321), with TLS, a login and XCLIENT.
 
 use std::io;
-use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use codec::smtp::{MtaReply, address_literal, xtext};
 use rpc::peer::PeerTransport;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
@@ -20,33 +20,6 @@ const LINES_MAX: usize = 200;
 /// The extensions that clients may use through the node.
 const PASSED_ON: [&str; 3] = ["8BITMIME", "DSN", "SMTPUTF8"];
 
-#[derive(Clone, Debug, Default)]
-pub(crate) struct MtaReply {
-    pub(crate) code: u16,
-    /// Without the code, and without control characters.
-    pub(crate) lines: Vec<String>,
-}
-
-impl MtaReply {
-    pub(crate) fn is_positive(&self) -> bool {
-        (200..300).contains(&self.code)
-    }
-
-    /// The words after an extension's name, in a reply to EHLO.
-    fn extension(&self, name: &str) -> Option<Vec<String>> {
-        self.lines.iter().skip(1).find_map(|line| {
-            let mut words = line.split_whitespace().map(str::to_ascii_uppercase);
-            (words.next()? == name).then(|| words.collect())
-        })
-    }
-}
-
-impl std::fmt::Display for MtaReply {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.code, self.lines.last().map_or("", String::as_str))
-    }
-}
-
 /// What an MTA offers to the senders of mail.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Offers {
@@ -55,6 +28,12 @@ pub struct Offers {
 }
 
 impl Offers {
+    /// The lines for a reply to EHLO.
+    pub(crate) fn keywords(self) -> Vec<String> {
+        let size = self.message_bytes_max.map(|bytes| format!("SIZE {bytes}"));
+        size.into_iter().chain(self.extensions).collect()
+    }
+
     pub(crate) fn has(&self, extension: &str) -> bool {
         self.extensions.iter().any(|offered| offered == extension)
     }
@@ -67,12 +46,8 @@ pub(crate) struct MtaConnection {
 }
 
 impl MtaConnection {
-    /// Takes all steps before MAIL.
-    pub(super) async fn open(
-        to: &str,
-        options: &RelayOptions,
-        client: Option<&Submitter>,
-    ) -> io::Result<Self> {
+    /// Takes the steps that are the same for every client.
+    pub(super) async fn open(to: &str, options: &RelayOptions) -> io::Result<Self> {
         #[expect(clippy::disallowed_methods, reason = "the one socket to the MTA")]
         let socket = TcpStream::connect(to).await?;
         socket.set_nodelay(true)?;
@@ -97,7 +72,7 @@ impl MtaConnection {
             connection.log_in(login).await?;
         }
         if options.names_clients {
-            connection.name_client(client).await?;
+            connection.check_xclient()?;
         }
         Ok(connection)
     }
@@ -111,7 +86,7 @@ impl MtaConnection {
     }
 
     async fn greet(&mut self, name: &str) -> io::Result<()> {
-        self.greeting = require(self.command(&format!("EHLO {name}")).await?, 250, "EHLO")?;
+        self.greeting = require(self.command(format!("EHLO {name}")).await?, 250, "EHLO")?;
         Ok(())
     }
 
@@ -123,30 +98,45 @@ impl MtaConnection {
 
     async fn log_in(&mut self, RelayLogin { user, password }: &RelayLogin) -> io::Result<()> {
         let reply = if self.offered("AUTH")?.iter().any(|mechanism| mechanism == "PLAIN") {
-            self.command(&format!("AUTH PLAIN {}", STANDARD.encode(format!("\0{user}\0{password}")))).await?
+            self.command(format!("AUTH PLAIN {}", STANDARD.encode(format!("\0{user}\0{password}")))).await?
         } else {
             require(self.command("AUTH LOGIN").await?, 334, "AUTH LOGIN")?;
-            require(self.command(&STANDARD.encode(user)).await?, 334, "relay.user")?;
-            self.command(&STANDARD.encode(password)).await?
+            require(self.command(STANDARD.encode(user)).await?, 334, "relay.user")?;
+            self.command(STANDARD.encode(password)).await?
         };
         require(reply, 235, "the login of relay.user").map(drop)
     }
 
-    /// Mail that the node itself sends has no client.
-    async fn name_client(&mut self, client: Option<&Submitter>) -> io::Result<()> {
+    fn check_xclient(&self) -> io::Result<()> {
         let attributes = self.offered("XCLIENT")?;
-        let has = |name: &str| attributes.iter().any(|offered| offered == name);
-        if !has("ADDR") || !has("LOGIN") {
-            return Err(io::Error::other("its XCLIENT lacks ADDR or LOGIN"));
-        }
-        let Some(client) = client else { return Ok(()) };
+        let has_all = ["ADDR", "LOGIN"].iter().all(|name| attributes.iter().any(|offered| offered == name));
+        if has_all { Ok(()) } else { Err(io::Error::other("its XCLIENT lacks ADDR or LOGIN")) }
+    }
 
+    /// Returns the reply for the client, if the MTA refuses it.
+    pub(super) async fn name_client(&mut self, client: &Submitter) -> io::Result<Option<MtaReply>> {
         let prefix = if client.remote.is_ipv6() { "IPV6:" } else { "" };
         // Otherwise the client would have the node's host name, and any trust that goes with it.
-        let name = if has("NAME") { " NAME=[UNAVAILABLE]" } else { "" };
-        let command = format!("XCLIENT ADDR={prefix}{} LOGIN={}{name}", client.remote, xtext(&client.user));
-        require(self.command(&command).await?, 220, "XCLIENT")?;
-        self.greet(&client.host_name.clone().unwrap_or_else(|| address_literal(client.remote))).await
+        let has_name = self.offered("XCLIENT")?.iter().any(|attribute| attribute == "NAME");
+        let name = if has_name { " NAME=[UNAVAILABLE]" } else { "" };
+        let command =
+            format!("XCLIENT ADDR={prefix}{} LOGIN={}{name}", client.remote, xtext::encode(&client.user));
+
+        let mut reply = self.command(command).await?;
+        if reply.code == 220 {
+            let host_name = client.host_name.clone().unwrap_or_else(|| address_literal(client.remote));
+            reply = self.command(format!("EHLO {host_name}")).await?;
+        }
+
+        match reply.code {
+            // Like a rate limit, this concerns one client. 421 would tell it that its own connection closes.
+            400..500 => Ok(Some(MtaReply { code: 450, ..reply })),
+            500.. => Ok(Some(reply)),
+            _ => {
+                self.greeting = require(reply, 250, "XCLIENT")?;
+                Ok(None)
+            }
+        }
     }
 
     pub(crate) fn offers(&self) -> Offers {
@@ -158,8 +148,9 @@ impl MtaConnection {
         }
     }
 
-    pub(crate) async fn command(&mut self, command: &str) -> io::Result<MtaReply> {
-        self.write(format!("{command}\r\n").as_bytes()).await?;
+    pub(crate) async fn command(&mut self, command: impl AsRef<[u8]>) -> io::Result<MtaReply> {
+        let line = [command.as_ref(), b"\r\n"].concat();
+        self.write(&line).await?;
         self.read_reply().await
     }
 
@@ -196,26 +187,4 @@ impl MtaConnection {
 
 fn require(reply: MtaReply, code: u16, what: &str) -> io::Result<MtaReply> {
     if reply.code == code { Ok(reply) } else { Err(io::Error::other(format!("it refuses {what}: {reply}"))) }
-}
-
-/// RFC 5321 §4.1.3.
-pub(crate) fn address_literal(address: IpAddr) -> String {
-    if address.is_ipv6() { format!("[IPv6:{address}]") } else { format!("[{address}]") }
-}
-
-/// RFC 3461 §4.
-fn xtext(text: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b'!'..=b'~' if byte != b'+' && byte != b'=' => char::from(byte).to_string(),
-        _ => format!("+{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_users_name_cannot_add_an_attribute_or_a_command() {
-        assert_eq!(super::xtext("a+b ADDR=x\r\nü@y"), "a+2Bb+20ADDR+3Dx+0D+0A+C3+BC@y");
-    }
 }

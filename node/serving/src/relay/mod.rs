@@ -1,32 +1,34 @@
-//! The client for the MTAs that take the outgoing mail of Sieve, JMAP and the submission service. Each message has its own
-//! connection.
+//! The client for the MTAs that take the outgoing mail of Sieve, JMAP and the submission service. A submission session keeps its
+//! connection, and every other message has its own.
 //!
 //! Invariants:
 //! - A message counts as sent only once an MTA has replied 2xx to the final dot. After that dot, no other MTA is tried.
 //! - A hung MTA costs one timeout per minute instead of one per message.
+//! - Only the steps before XCLIENT say whether an MTA is well. What follows may be due to the client.
 //! - An MTA that lacks a configured TLS, login or XCLIENT gets no mail.
 
-pub(crate) mod connection;
-pub(crate) mod content;
+mod connection;
 pub(crate) mod outgoing;
 mod send;
+mod session;
+mod submitter;
 
 use std::future::Future;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use codec::smtp::MtaReply;
 use jobs::{Job, Next, Trigger};
 use parking_lot::Mutex;
 use tokio_rustls::TlsConnector;
 
-use crate::telemetry::deferrals::{ClientOutcome, ServiceStep};
-use crate::telemetry::metrics::Metrics;
 use crate::time;
 use connection::MtaConnection;
 pub use connection::Offers;
 pub(crate) use send::{Letter, SendError};
+pub(crate) use session::MtaSession;
+pub(crate) use submitter::Submitter;
 
 /// For the steps before MAIL.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,7 +36,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// For the content, and for the reply to it. An MTA may scan a message for a long time, and giving up early causes
 /// duplicates, so RFC 5321 §4.5.3.2.6 recommends ten minutes. However, a node that forwarded a delivery waits only five.
-pub(crate) const DATA_TIMEOUT: Duration = Duration::from_secs(200);
+const DATA_TIMEOUT: Duration = Duration::from_secs(200);
 /// A timeout marks the MTA as unresponsive if the wait was at least this long.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
 /// How long an unresponsive MTA is not contacted.
@@ -48,6 +50,8 @@ pub struct RelayOptions {
     pub login: Option<RelayLogin>,
     /// Whether XCLIENT is sent.
     pub names_clients: bool,
+    /// Whether the submission service adds a `Received` field.
+    pub adds_received: bool,
 }
 
 #[derive(Default)]
@@ -63,30 +67,12 @@ pub struct RelayLogin {
     pub password: String,
 }
 
-/// The client that submits a message.
-#[derive(Clone)]
-pub(crate) struct Submitter {
-    pub(crate) protocol: &'static str,
-    pub(crate) user: String,
-    pub(crate) remote: IpAddr,
-    /// The argument of its EHLO.
-    pub(crate) host_name: Option<String>,
-}
-
-impl Submitter {
-    pub(crate) fn log_sent(&self, sender: &str, recipients: usize) {
-        let Self { protocol, user, remote, .. } = self;
-        tracing::info!(user, %remote, protocol, sender, recipients, "message submitted");
-    }
-
-    pub(crate) fn note(&self, metrics: &Metrics, outcome: ClientOutcome) {
-        metrics.deferrals.record(ServiceStep::Submission, self.protocol, &self.user, outcome);
-    }
-
-    pub(crate) fn log_refused(&self, why: &str) {
-        let Self { protocol, user, remote, .. } = self;
-        tracing::info!(user, %remote, protocol, why, "submission refused");
-    }
+/// Why there is no connection for a message.
+enum ConnectError {
+    /// Another MTA may be tried.
+    Unavailable(String),
+    /// The MTA works, and has refused this client with the reply.
+    ClientRefused(MtaReply),
 }
 
 /// When a relay is checked without a message.
@@ -136,7 +122,7 @@ impl Mta {
         done
     }
 
-    /// Like [`Self::within`], for a step after MAIL. A client chooses its recipients and its content, so their delay must
+    /// Like [`Self::within`], for a step from XCLIENT on. A client's address, recipients and content can delay it, which must
     /// not keep other clients from the MTA.
     async fn within_message<T>(
         &self,
@@ -163,39 +149,49 @@ impl Relay {
         self.offers.lock().clone()
     }
 
+    pub(crate) fn adds_received(&self) -> bool {
+        self.options.adds_received
+    }
+
     /// Why an MTA could not be used, for each one that has not worked since.
     pub fn failures(&self) -> Vec<String> {
         self.mtas.iter().filter_map(|mta| mta.failure.lock().clone()).collect()
     }
 
     /// The positions of the MTAs, in the order to try them.
-    pub(crate) fn choices(&self) -> std::ops::Range<usize> {
+    fn choices(&self) -> std::ops::Range<usize> {
         0..self.mtas.len()
     }
 
     /// Connects to one of [`Self::choices`].
-    pub(crate) async fn connect(
+    async fn connect(
         &self,
         choice: usize,
         client: Option<&Submitter>,
         until: Instant,
-    ) -> Result<MtaConnection, String> {
+    ) -> Result<MtaConnection, ConnectError> {
         let mta = &self.mtas[choice];
         if mta.is_backing_off(time::now()) {
-            return Err(mta.silence());
+            return Err(ConnectError::Unavailable(mta.silence()));
         }
 
         let limit = if choice + 1 < self.mtas.len() { FAILOVER_TIMEOUT } else { OPEN_TIMEOUT };
-        let opened = match mta
-            .within(limit, until, Box::pin(MtaConnection::open(&mta.to, &self.options, client)))
-            .await
-        {
-            Some(opened) => opened.map_err(|error| format!("{}: {error}", mta.to)),
-            None => Err(mta.silence()),
-        };
-
+        let opened =
+            match mta.within(limit, until, Box::pin(MtaConnection::open(&mta.to, &self.options))).await {
+                Some(opened) => opened.map_err(|error| format!("{}: {error}", mta.to)),
+                None => Err(mta.silence()),
+            };
         *mta.failure.lock() = opened.as_ref().err().cloned();
-        opened.inspect(|connection| *self.offers.lock() = connection.offers())
+        let mut connection = opened.map_err(ConnectError::Unavailable)?;
+        *self.offers.lock() = connection.offers();
+
+        let Some(client) = client.filter(|_| self.options.names_clients) else { return Ok(connection) };
+        match mta.within_message(Some(client), limit, until, connection.name_client(client)).await {
+            Some(Ok(None)) => Ok(connection),
+            Some(Ok(Some(refusal))) => Err(ConnectError::ClientRefused(refusal)),
+            Some(Err(error)) => Err(ConnectError::Unavailable(format!("{}: {error}", mta.to))),
+            None => Err(ConnectError::Unavailable(mta.silence())),
+        }
     }
 }
 

@@ -4,10 +4,11 @@ use std::borrow::Cow;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::connection::{MtaConnection, MtaReply};
-use super::content::ContentEncoder;
+use codec::smtp::{ContentEncoder, MtaReply};
+
+use super::connection::MtaConnection;
 use super::outgoing::Outgoing;
-use super::{DATA_TIMEOUT, Relay, Submitter};
+use super::{ConnectError, DATA_TIMEOUT, Relay, Submitter};
 
 /// From MAIL until the MTA accepts DATA.
 const ENVELOPE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,8 +32,9 @@ pub(crate) enum SendError {
     Later(String),
     #[error("{0}")]
     Never(String),
+    /// `reply` is that for the first address.
     #[error("{reply}")]
-    NoRecipient { address: String, reply: String },
+    NoRecipients { addresses: Vec<String>, reply: String },
     #[error("the MTA takes at most {bytes_max} bytes")]
     TooLarge { bytes_max: u64 },
     #[error("the MTA takes at most {count_max} recipients")]
@@ -66,7 +68,7 @@ impl SendError {
             }
             // MTAs apply their rules for the sender only now.
             500.. if !has_status("5.7.") => {
-                Self::NoRecipient { address: address.to_owned(), reply: reply.to_string() }
+                Self::NoRecipients { addresses: vec![address.to_owned()], reply: reply.to_string() }
             }
             _ => Self::of(reply),
         }
@@ -74,14 +76,14 @@ impl SendError {
 }
 
 impl Relay {
-    /// Gives up at `until`.
-    pub(crate) async fn send(&self, letter: Letter<'_>, until: Instant) -> Result<(), SendError> {
+    /// Returns the MTA's reply to the message. Gives up at `until`.
+    pub(crate) async fn send(&self, letter: Letter<'_>, until: Instant) -> Result<MtaReply, SendError> {
         let is_bad = |address: &str| address.chars().any(|c| c.is_control() || matches!(c, '<' | '>'));
         if is_bad(letter.sender) || letter.recipients.iter().copied().any(is_bad) {
             return Err(SendError::Never("an address has characters that SMTP cannot carry".to_owned()));
         }
 
-        let mut outcome = Ok(());
+        let mut outcome = Err(SendError::Unavailable("no MTA is configured".to_owned()));
         for choice in self.choices() {
             outcome = self.send_by(choice, &letter, until).await;
             if !matches!(outcome, Err(SendError::Unavailable(_))) {
@@ -91,11 +93,19 @@ impl Relay {
         outcome
     }
 
-    async fn send_by(&self, choice: usize, letter: &Letter<'_>, until: Instant) -> Result<(), SendError> {
+    async fn send_by(
+        &self,
+        choice: usize,
+        letter: &Letter<'_>,
+        until: Instant,
+    ) -> Result<MtaReply, SendError> {
         let mta = &self.mtas[choice];
         let silent = || SendError::Unavailable(mta.silence());
         let mut connection =
-            self.connect(choice, letter.client, until).await.map_err(SendError::Unavailable)?;
+            self.connect(choice, letter.client, until).await.map_err(|error| match error {
+                ConnectError::Unavailable(why) => SendError::Unavailable(why),
+                ConnectError::ClientRefused(reply) => SendError::of(&reply),
+            })?;
 
         mta.within_message(letter.client, ENVELOPE_TIMEOUT, until, send_envelope(&mut connection, letter))
             .await
@@ -116,7 +126,7 @@ impl Relay {
         connection.quit();
 
         match reply.code {
-            200..300 => Ok(()),
+            200..300 => Ok(reply),
             500.. => Err(SendError::Never(reply.to_string())),
             _ => Err(SendError::Later(reply.to_string())),
         }
@@ -139,28 +149,44 @@ async fn send_envelope(connection: &mut MtaConnection, letter: &Letter<'_>) -> R
     }
 
     let sender = with_ascii_domain(letter.sender);
-    let recipients: Vec<_> = letter.recipients.iter().map(|address| with_ascii_domain(address)).collect();
-    let is_ascii = sender.is_ascii() && recipients.iter().all(|address| address.is_ascii());
+    let is_ascii = sender.is_ascii() && letter.recipients.iter().all(|to| with_ascii_domain(to).is_ascii());
     if !is_ascii && !offers.has("SMTPUTF8") {
         return Err(SendError::Never("the MTA does not support non-ASCII addresses (SMTPUTF8)".to_owned()));
     }
 
     let body = if offers.has("8BITMIME") { " BODY=8BITMIME" } else { "" };
     let utf8 = if is_ascii { "" } else { " SMTPUTF8" };
-    let reply = connection.command(&format!("MAIL FROM:<{sender}>{body}{utf8}")).await?;
+    let reply = connection.command(format!("MAIL FROM:<{sender}>{body}{utf8}")).await?;
     if !reply.is_positive() {
         return Err(SendError::of(&reply));
     }
 
-    for (accepted, address) in recipients.iter().enumerate() {
-        let reply = connection.command(&format!("RCPT TO:<{address}>")).await?;
-        if !reply.is_positive() {
-            return Err(SendError::of_recipient(&reply, letter.recipients[accepted], accepted));
-        }
-    }
+    send_recipients(connection, letter.recipients).await?;
 
     let reply = connection.command("DATA").await?;
     if reply.code == 354 { Ok(()) } else { Err(SendError::of(&reply)) }
+}
+
+/// Goes on after an unknown address, so that the sender learns of all of them at once (RFC 8621 §7.5).
+async fn send_recipients(connection: &mut MtaConnection, recipients: &[&str]) -> Result<(), SendError> {
+    let mut outcome = Ok(());
+    for (earlier, address) in recipients.iter().enumerate() {
+        let refusal = match connection.command(format!("RCPT TO:<{}>", with_ascii_domain(address))).await {
+            Ok(reply) if reply.is_positive() => continue,
+            Ok(reply) => SendError::of_recipient(&reply, address, earlier),
+            Err(error) => error.into(),
+        };
+
+        match (&mut outcome, refusal) {
+            (Ok(()), first @ SendError::NoRecipients { .. }) => outcome = Err(first),
+            (
+                Err(SendError::NoRecipients { addresses, .. }),
+                SendError::NoRecipients { addresses: more, .. },
+            ) => addresses.extend(more),
+            (_, other) => return outcome.and(Err(other)),
+        }
+    }
+    outcome
 }
 
 /// Sends all but the final dot.

@@ -42,36 +42,32 @@ impl LoginFields {
         Self { programs, homes, sessions, table: Mutex::default() }
     }
 
-    /// Runs the post-login programs, and adds their fields to the record.
-    pub(crate) async fn run_programs(
+    /// Runs the post-login programs. Returns the fields that they set, unless none is for this service.
+    pub(super) async fn run_programs(
         &self,
-        record: &mut UserRecord,
+        record: &UserRecord,
         facts: &LoginContext,
-    ) -> Result<(), LoginFailed> {
+    ) -> Result<Option<UserFields>, LoginFailed> {
         let programs = &self.programs;
         if programs.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
 
         let user = record.user.as_str();
         let decision = async { programs.run(record, &self.homes.home(record)?, facts).await };
         match decision.await {
-            Ok(LoginDecision::Skipped) => {}
-            Ok(LoginDecision::Accepted(fields)) => {
-                self.store(user, fields.clone());
-                record.extra.extend(fields);
-            }
+            Ok(LoginDecision::Skipped) => Ok(None),
+            Ok(LoginDecision::Accepted(fields)) => Ok(Some(fields)),
             Ok(LoginDecision::Refused(reason)) => {
                 tracing::info!(user, reason, "the user may not log in");
                 auth::attempts::report_refusal(user, facts, &reason);
-                return Err(LoginFailed::Credentials);
+                Err(LoginFailed::Credentials)
             }
             Err(error) => {
                 tracing::warn!(user, "a post-login program failed: {error:#}");
-                return Err(LoginFailed::Unavailable(format!("{error:#}")));
+                Err(LoginFailed::Unavailable(format!("{error:#}")))
             }
         }
-        Ok(())
     }
 
     pub(crate) fn of(&self, user: &str) -> Option<UserFields> {
@@ -98,7 +94,7 @@ impl LoginFields {
         }
     }
 
-    fn store(&self, user: &str, fields: UserFields) {
+    pub(super) fn store(&self, user: &str, fields: UserFields) {
         let mut table = self.table.lock();
         if table.users.len() >= table.sweep_at {
             table.users.retain(|user, (stored, _)| self.is_current(user, *stored));

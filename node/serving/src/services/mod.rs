@@ -2,6 +2,7 @@
 //!
 //! The layers above add their own methods to [`Services`]. The layers below take only the handles they use.
 
+pub(crate) mod admission;
 pub mod backup;
 pub mod lifecycle;
 pub mod login_fields;

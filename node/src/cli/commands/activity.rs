@@ -12,7 +12,7 @@ use crate::cli::table::{node_at, or_dash, table};
 use crate::telemetry::activity::{Activity, ActivityKind};
 use crate::time::format;
 
-/// Show a user's recent logins, deliveries, moves and expunges at this site, the newest first
+/// Show a user's recent logins, deliveries, sent messages, moves and expunges at this site, the newest first
 ///
 /// It tells why a login was refused, and where a message went. `log.activity` bounds the record.
 #[derive(Debug, Args)]
@@ -23,7 +23,7 @@ pub(crate) struct ActivityArgs {
     /// Show only this part
     #[arg(long, value_name = "TOPIC")]
     only: Option<Topic>,
-    /// Show only what has this text in its sender, Message-ID, mailbox or client address
+    /// Show only what has this text in its sender, Message-ID, mailbox, client address or queue id
     #[arg(long, value_name = "TEXT")]
     matching: Option<String>,
     /// The most lines to show
@@ -59,6 +59,8 @@ fn row(activity: &Activity) -> [String; 5] {
         ActivityKind::Expunge => "expunge",
         ActivityKind::MailboxRenamed => "mailbox renamed",
         ActivityKind::MailboxDeleted => "mailbox deleted",
+        ActivityKind::Submission => "sent",
+        ActivityKind::SubmissionRefused => "sending refused",
     };
     let details = [
         ("messages", &activity.messages.map(|count| count.to_string())),
@@ -69,6 +71,7 @@ fn row(activity: &Activity) -> [String; 5] {
         ("sieve", &activity.sieve),
         ("by", &activity.by),
         ("why", &activity.why),
+        ("reply", &activity.reply),
     ];
     let details =
         details.into_iter().filter_map(|(name, text)| Some(format!(" {name}={:?}", text.as_ref()?)));

@@ -37,7 +37,7 @@ pub(crate) fn relay_options(config: &Config, keys: &KeyFiles) -> Result<RelayOpt
 
     let password = relay.password.as_ref().map(|value| secret("relay.password", value, keys)).transpose()?;
     let login = relay.user.clone().zip(password).map(|(user, password)| RelayLogin { user, password });
-    Ok(RelayOptions { encryption, login, names_clients: relay.xclient })
+    Ok(RelayOptions { encryption, login, names_clients: relay.xclient, adds_received: relay.received_header })
 }
 
 /// Sieve has its own relay, so that an MTA which hangs on its mail is still tried for the mail of clients.

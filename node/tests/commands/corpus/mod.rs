@@ -36,7 +36,7 @@ fn mutated_roost_state_files_cause_no_panic() {
 
 #[test]
 fn mutated_network_input_causes_no_panic() {
-    ["mta_auth", "sasl", "imap_client", "connection"].into_iter().for_each(run);
+    ["mta_auth", "sasl", "imap_client", "connection", "submission"].into_iter().for_each(run);
 }
 
 #[test]

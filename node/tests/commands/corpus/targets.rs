@@ -28,6 +28,7 @@ targets! {
     sieve "../../../../fuzz/fuzz_targets/sieve.rs"
     state "../../../../fuzz/fuzz_targets/state.rs"
     store "../../../../fuzz/fuzz_targets/store.rs"
+    submission "../../../../fuzz/fuzz_targets/submission.rs"
     users "../../../../fuzz/fuzz_targets/users.rs"
     volume "../../../../fuzz/fuzz_targets/volume.rs"
     voter "../../../../fuzz/fuzz_targets/voter.rs"

@@ -6,4 +6,5 @@ mod lmtp;
 pub(crate) mod mail_servers;
 pub(crate) mod managesieve;
 mod mta_auth;
+mod original_recipient;
 mod sieve_programs;

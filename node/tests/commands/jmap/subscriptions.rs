@@ -22,7 +22,7 @@ struct Push {
     body: Vec<u8>,
 }
 
-/// Replies with the status that a path ends in, or with 201.
+/// Replies with the status that a path names, or with 201. To a change, `hang` never replies, and `busy` replies 429.
 struct PushService {
     address: SocketAddr,
     certificate: String,
@@ -42,7 +42,11 @@ impl PushService {
         let address = listener.local_addr().unwrap();
         let (report, pushes) = channel();
         std::thread::spawn(move || {
-            listener.incoming().for_each(|stream| drop(take_push(stream.unwrap(), &tls, &report)))
+            for stream in listener.incoming() {
+                let tls = Arc::clone(&tls);
+                let report = report.clone();
+                std::thread::spawn(move || take_push(stream.unwrap(), &tls, &report));
+            }
         });
         let site_key = rcgen::KeyPair::generate().unwrap().serialize_pem();
         Self { address, certificate: certified.cert.pem(), site_key, pushes }
@@ -62,7 +66,8 @@ impl PushService {
     }
 
     fn new_subscription(&self, path: &str) -> Value {
-        json!({ "deviceClientId": "phone", "url": format!("https://{}/{path}", self.address), "types": ["EmailDelivery"] })
+        let url = format!("https://{}/{path}", self.address);
+        json!({ "deviceClientId": "phone", "url": url, "types": ["EmailDelivery"] })
     }
 
     #[track_caller]
@@ -89,7 +94,7 @@ impl PushService {
         id
     }
 
-    /// An account's pushes go out in order, so a verification shows that no earlier change has caused another.
+    /// An account's changes are examined in order, so verifications show that no earlier one has caused a push.
     #[track_caller]
     fn assert_quiet(&self, client: &mut Jmap) {
         for _ in 0..2 {
@@ -115,11 +120,17 @@ fn take_push(
     let mut body = vec![0; length.unwrap_or(0)];
     stream.read_exact(&mut body)?;
     let path = head.split(' ').nth(1).unwrap_or("/")[1..].to_owned();
-    let status = path.parse().unwrap_or(201);
+    let is_change = body.starts_with(br#"{"@type":"StateChange""#);
+    let status = if is_change && path == "busy" { 429 } else { path.parse().unwrap_or(201) };
+    let hangs = is_change && path == "hang";
     let _ = report.send(Push { path, head, body });
-    stream
-        .get_mut()
-        .write_all(format!("HTTP/1.1 {status} X\r\nLocation: /moved\r\nContent-Length: 0\r\n\r\n").as_bytes())
+    if hangs {
+        stream.read_line(&mut String::new())?;
+    }
+    stream.get_mut().write_all(
+        format!("HTTP/1.1 {status} X\r\nLocation: /moved\r\nRetry-After: 120\r\nContent-Length: 0\r\n\r\n")
+            .as_bytes(),
+    )
 }
 
 /// Returns the new object or its error.
@@ -157,6 +168,86 @@ fn a_change_at_either_site_is_pushed_once() {
             eventually("the message", || (client.query(json!({})).len() > number).then_some(()));
             service.assert_quiet(client);
         }
+    }
+}
+
+#[test]
+fn the_clients_site_pushes_what_it_gets_after_a_cut_and_the_other_site_ends_no_subscription() {
+    let service = PushService::start();
+    let pki = pki(&["a", "b"]);
+    let addresses = addresses::<2>();
+    let [mut a, mut b] =
+        [0, 1].map(|own| service.prepare(prepared_site(pki.path(), own, &addresses, ("", "")), LOOPBACK));
+    // The same password in another form.
+    b.node.set_users(format!("{ADA}:{{PLAIN.b64}}c2VjcmV0::::::\n"));
+    start_sites([&mut a.node, &mut b.node]);
+    service.subscribe(&mut a.ada(), "phone");
+    a.node.deliver_to(ADA, "at-a");
+    service.next("phone");
+    eventually("b has the message", || (b.node.inbox_count(ADA) == 1).then_some(()));
+
+    a.node.stop();
+    b.node.wait_for_peers(false);
+    b.node.deliver_to(ADA, "at-b");
+    eventually("b stays silent", || {
+        (b.node.metric("roost_jmap_pushes_total", "result=withheld") > 0.).then_some(())
+    });
+
+    a.node.start_again();
+    service.next("phone");
+    assert_eq!([a.ada().query(json!({})).len(), count(&mut a.ada())], [2, 1]);
+}
+
+#[test]
+fn a_push_service_that_hangs_or_asks_for_a_pause_delays_only_its_own_subscription() {
+    let service = PushService::start();
+    let server = service.start_node(LOOPBACK);
+    for path in ["hang", "busy", "phone"] {
+        service.subscribe(&mut server.ada(), path);
+    }
+
+    let mut others = Vec::new();
+    for number in 0..3 {
+        server.node.deliver_to(ADA, &format!("m{number}"));
+        let paths = std::iter::repeat_with(|| service.pushes.recv_timeout(TIMEOUT).unwrap().path);
+        others.extend(paths.take_while(|path| path != "phone"));
+    }
+
+    let count = |wanted: &str| others.iter().filter(|path| *path == wanted).count();
+    assert!(count("busy") == 1 && (1..3).contains(&count("hang")), "{others:?}");
+    assert!(server.node.log().contains("pause_s=120"));
+}
+
+#[test]
+fn a_user_whom_a_hook_or_a_program_refuses_gets_no_push_until_that_ends() {
+    let service = PushService::start();
+    let node = Node::prepare();
+    let open = [("hooks.lua", "function on_login() end"), ("bin/after", "#!/bin/sh\nexec \"$@\"\n")];
+    open.iter().for_each(|(name, text)| node.write(name, text));
+    let sections = format!(
+        "{LOOPBACK}\n[lua]\nscript = 'hooks.lua'\n[[auth.post_login]]\ncommand = [{:?}]",
+        node.path("bin/after")
+    );
+    let mut server = service.prepare(node.with_edit("[auth]\n", "[auth]\nfailure_delay = '0s'\n"), &sections);
+    server.node.start_again();
+    service.subscribe(&mut server.ada(), "phone");
+
+    let is_open = || crate::user_databases::login(&server.node, ADA, "secret") == "OK";
+    let withheld = || server.node.metric("roost_jmap_pushes_total", "result=withheld");
+    for ((name, opening), closing) in
+        open.into_iter().zip(["function on_login() return false end", "#!/bin/sh\n"])
+    {
+        server.node.write(name, closing);
+        eventually("the lock", || (!is_open()).then_some(()));
+        let before = withheld();
+        server.node.deliver_to(ADA, &format!("closed-{}", closing.len()));
+        eventually("no push", || (withheld() > before).then_some(()));
+        assert!(service.pushes.try_recv().is_err());
+
+        server.node.write(name, opening);
+        eventually("its end", || is_open().then_some(()));
+        server.node.deliver_to(ADA, &format!("open-{}", closing.len()));
+        service.next("phone");
     }
 }
 
@@ -216,6 +307,7 @@ fn a_url_gets_only_a_signed_and_encrypted_code_until_that_comes_back() {
         "p256dh": "BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4",
         "auth": "BTBZMqHH6r4Tts7J_aSIgg",
     });
+    new["@type"] = "PushSubscription".into();
     new["expires"] = "2999-01-01T00:00:00Z".into();
     let created = create(&mut ada, &new);
     assert!(text(&created["expires"]).as_str() < "2999");

@@ -29,7 +29,10 @@ impl DyingMta {
         let mta = Arc::new(Self::default());
         let serving = Arc::clone(&mta);
         std::thread::spawn(move || {
-            listener.incoming().for_each(|stream| drop(serving.serve(&stream.unwrap())))
+            for stream in listener.incoming() {
+                let serving = Arc::clone(&serving);
+                std::thread::spawn(move || serving.serve(&stream.unwrap()));
+            }
         });
         (mta, address)
     }
@@ -130,13 +133,17 @@ fn an_mta_that_lacks_what_is_configured_gets_no_mail() {
 }
 
 #[test]
-fn a_foreign_domain_goes_out_in_ascii_and_too_many_recipients_are_named_as_such() {
+fn a_foreign_domain_goes_out_in_ascii_and_refused_recipients_are_named_as_such() {
     let mta = Mta::start();
     *mta.answer.lock() = |to| if to.contains("third") { "452 4.5.3 Too many recipients" } else { "250 OK" };
     let sender = Sender::start(&format!("to = ['{}']", mta.address));
 
     let refusal = sender.by_jmap(&format!("From: {ADA}\r\nTo: a@x, b@x, third@x\r\n\r\n"));
     assert_eq!([&refusal["type"], &refusal["maxRecipients"]], [&json!("tooManyRecipients"), &json!(2)]);
+
+    *mta.answer.lock() = |to| if to.contains("gone") { "550 5.1.1 No such user" } else { "250 OK" };
+    let refusal = sender.by_jmap(&format!("From: {ADA}\r\nTo: gone@x, a@x, gone@y\r\n\r\n"));
+    assert_eq!(refusal["invalidRecipients"], json!(["gone@x", "gone@y"]));
 
     sender.by_jmap(&format!("From: {ADA}\r\nTo: x@bücher.example\r\n\r\n"));
     let [(from, to, _)] = &mta.sent()[..] else { panic!("{:?}", mta.sent()) };

@@ -108,7 +108,7 @@ impl Smtp {
     }
 
     #[track_caller]
-    fn code(&mut self, line: &str) -> u16 {
+    pub(crate) fn code(&mut self, line: &str) -> u16 {
         self.say(line)[..3].parse().unwrap()
     }
 

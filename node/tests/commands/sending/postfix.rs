@@ -113,6 +113,57 @@ fn postfix_learns_the_user_and_the_address_of_each_client() {
     });
 }
 
+#[test]
+fn a_session_is_one_connection_and_a_refused_client_leaves_the_site_well() {
+    if !Postfix::can_start() {
+        return testkit::skip("Postfix, or root to start it, is missing");
+    }
+    let address = testkit::reserve_port();
+    let mut sender = Sender::prepare(&format!("to = ['{address}']\nxclient = true"));
+    sender.node.edit_config("[auth]\n", "[auth]\ntrusted_networks = ['127.0.0.1']\n");
+    sender.node.start_again();
+    let settings = "smtpd_authorized_xclient_hosts = 127.0.0.1\nsmtpd_delay_reject = no\n\
+        smtpd_client_restrictions = check_client_access inline:{ 192.0.2.9=REJECT }\n\
+        smtpd_helo_restrictions = check_helo_access inline:{ barred.example=REJECT }\n\
+        smtpd_client_connection_rate_limit = 2\nsmtpd_client_event_limit_exceptions = 127.0.0.1\n";
+    let _postfix = Postfix::start(&mut sender.node, address, settings);
+
+    // Postfix counts the connections of every client but 127.0.0.1.
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 0, 8], 0)).into()).unwrap();
+    socket.connect(&sender.submission.into()).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut smtp = Smtp(testkit::LineClient::new(socket.into()));
+    smtp.reply();
+    assert_eq!(smtp.authenticate(ADA, "secret"), 235);
+    for _ in 0..4 {
+        assert_eq!(smtp.send_to(ADA, "Subject: one\r\n"), 250);
+    }
+    let long = format!("RCPT TO:<{}@example.org>", "a".repeat(266));
+    let mut direct = Smtp::connect(address);
+    for line in [&format!("MAIL FROM:{ADA}"), &long, &format!("RCPT TO:<Grace <{GRACE}>>")] {
+        assert_eq!(smtp.say(line), direct.say(line));
+    }
+
+    assert_eq!(smtp.code("QUIT"), 221);
+
+    let mut barred = Smtp::connect(sender.submission);
+    barred.say("EHLO barred.example");
+    assert_eq!([barred.log_in(ADA, "secret"), barred.send("")], [235, 554]);
+
+    let from = |address: &str| {
+        let mut client = Jmap::login(sender.jmap, ADA, "secret", TIMEOUT).unwrap();
+        client.add_fields(&format!("X-Forwarded-For: {address}\r\n"));
+        submit(&mut client, &format!("From: {ADA}\r\nTo: {GRACE}\r\n\r\n"))["description"].to_string()
+    };
+    assert!(from("192.0.2.9").starts_with("\"554 "));
+    let limited = [(); 3].map(|()| from("192.0.2.10"));
+    assert!(limited[2].contains("too many connections"), "{limited:?}");
+    eventually("the site is well", || (sender.node.roost(&["check"]).code == 0).then_some(()));
+    from("192.0.2.9");
+    sender.node.roost(&["check"]).ok();
+}
+
 /// Lines as a client writes them after DATA, so a leading dot is stuffing. The last one has no line end.
 fn generated_body() -> String {
     const TEXTS: [&str; 9] = ["", " ", "a", "a.", "..", "...", "..profile", ".a", "ü"];

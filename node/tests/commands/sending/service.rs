@@ -13,7 +13,10 @@ fn only_a_client_that_has_logged_in_reaches_the_relay_and_only_with_its_mail() {
     let mta = Mta::start();
     *mta.answer.lock() =
         |to| if to.contains("nobody") { "550-5.1.1 no\r\n550 5.1.1 such user" } else { "250 OK" };
-    let sender = Sender::start(&format!("to = ['{}']\n[limits]\nmessage_size = '1M'", mta.address));
+    let sender = Sender::start(&format!(
+        "to = ['{}']\nreceived_header = false\n[limits]\nmessage_size = '1M'",
+        mta.address
+    ));
 
     let mut smtp = Smtp::connect(sender.submission);
     let offers = eventually("the relay's offers", || {
@@ -32,7 +35,7 @@ fn only_a_client_that_has_logged_in_reaches_the_relay_and_only_with_its_mail() {
     let refused = [
         "XCLIENT ADDR=192.0.2.1",
         "RCPT TO:<a@x>",
-        "MAIL FROM:<a b>",
+        "MAIL FROM:<a AUTH=<root>>",
         "MAIL FROM:<> X=1",
         "MAIL FROM:<> SIZE=2000000",
         "AUTH LOGIN",
@@ -54,6 +57,25 @@ fn only_a_client_that_has_logged_in_reaches_the_relay_and_only_with_its_mail() {
     assert_eq!(smtp.code("QUIT"), 221);
     let sent = ("<a@x> RET=HDRS", "<b@x> NOTIFY=NEVER", "one\n..\nMAIL FROM:<c@x> .\n..two");
     assert_eq!(mta.sent(), [(sent.0.to_owned(), sent.1.to_owned(), sent.2.to_owned())]);
+}
+
+#[test]
+fn a_sent_message_can_be_traced_from_its_header_to_the_queue_id() {
+    let mta = Mta::start();
+    let sender = Sender::start(&format!("to = ['{}']", mta.address));
+    let mut smtp = sender.smtp();
+    assert_eq!([&format!("MAIL FROM:<{ADA}>"), "RSET"].map(|line| smtp.code(line)), [250, 250]);
+    assert_eq!(smtp.send("Message-ID: <1@x>\r\n"), 250);
+
+    let text = &mta.sent()[0].2;
+    assert!(text.starts_with("Received: from client.example ([127.0.0.1])\n\tby "), "{text}");
+    let id = text.lines().find_map(|line| line.strip_prefix("\tid ")).unwrap();
+    let log = sender.node.log();
+    let line = log.lines().find(|line| line.contains("message submitted")).unwrap();
+    assert!([id, ADA, "<1@x>", "250 2.0.0 queued"].iter().all(|part| line.contains(part)), "{line}");
+
+    let found = sender.node.roost(&["activity", ADA, "--matching", "queued", "--json"]).json();
+    assert_eq!([&found[0]["kind"], &found[0]["message_id"]], ["submission", "<1@x>"]);
 }
 
 #[test]

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use super::*;
+use crate::fixtures::edge::Edge;
 use crate::fixtures::node::{ChildGuard, has_root};
+use crate::fixtures::nodes::Nodes;
 use crate::fixtures::old_server::has_tool;
 
 const SET_UP: &str = "kdb5_util create -s -P master
@@ -111,6 +113,25 @@ fn a_ticket_opens_only_its_owners_account() {
     .ok();
     run(&["config", "reload", "--config", realm.node.path("roost.toml").to_str().unwrap()], b"").ok();
     realm.curl("ada", &first).ok();
+}
+
+#[test]
+fn a_ticket_passes_through_an_edge() {
+    let Some(realm) = Realm::start(Node::prepare()) else { return };
+    let mut nodes = Nodes::prepare(1, 1, 0);
+    std::fs::write(nodes.path("users"), format!("{ADA}:*::::::\n")).unwrap();
+    let mechanisms = "[auth]\nmechanisms = ['PLAIN', 'GSSAPI']\n";
+    nodes.edit(
+        1,
+        "[auth]\n",
+        &format!("{mechanisms}[auth.gssapi]\nkeytab = {:?}\n", realm.node.path("mail.keytab")),
+    );
+    nodes.set_environment(1, vec![("KRB5_CONFIG", realm.node.path("krb5.conf").display().to_string())]);
+    nodes.start_all();
+    nodes.save(1, ADA, "Subject: for ada\r\n\r\n");
+
+    let edge = Edge::start(&nodes);
+    assert!(realm.curl("ada", &format!("'{}INBOX;UID=1'", url("imap", edge.imap))).ok().contains("for ada"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Finds the changes that were made at this site, for webhooks and for push.
+//! Tells the changes that were made at this site from those of others, for webhooks and for push.
 //!
 //! Local requests and replication are committed separately, so the snapshots around a commit differ by the
 //! changes of one side only. A new message can stay hidden until another site assigns its UID. It is announced
@@ -59,12 +59,18 @@ impl Account {
         self.shared.events.is_active() || (self.shared.pushes.is_some() && owner.snapshot().changes.is_some())
     }
 
-    fn queue_push(&self, before: &Arc<Snapshot>, after: &Arc<Snapshot>) {
+    fn queue_push(&self, before: &Arc<Snapshot>, after: &Arc<Snapshot>, cause: Cause) {
         if let Some(pushes) = &self.shared.pushes
             && after.metadata.push_subscriptions().next().is_some()
             && let Some(account) = self.this.upgrade()
         {
-            pushes.add(PendingPush { account, before: Arc::clone(before), after: Arc::clone(after) });
+            let has_local_change = cause == Cause::Local;
+            pushes.add(PendingPush {
+                account,
+                before: Arc::clone(before),
+                after: Arc::clone(after),
+                has_local_change,
+            });
         }
     }
 
@@ -122,11 +128,11 @@ impl Account {
 
         let events = &self.shared.events;
         let mut awaited = self.announcements.awaited.lock();
-        if !self.has_listeners(owner)
-            || Arc::ptr_eq(before, &after)
-            || (cause == Cause::Elsewhere && awaited.is_empty())
-        {
+        if !self.has_listeners(owner) || Arc::ptr_eq(before, &after) {
             return;
+        }
+        if cause == Cause::Elsewhere && awaited.is_empty() {
+            return self.queue_push(before, &after, cause);
         }
 
         let mut is_news = cause == Cause::Local;
@@ -175,9 +181,7 @@ impl Account {
             );
         }
 
-        if is_news {
-            self.queue_push(before, &after);
-        }
+        self.queue_push(before, &after, if is_news { Cause::Local } else { cause });
         if after.pending_uids == 0 {
             awaited.clear();
         }

@@ -1,9 +1,8 @@
-//! The accounts whose changes have yet to be pushed to JMAP clients.
+//! The accounts whose changes have yet to be examined for pushes to JMAP clients.
 //!
-//! Invariant: an account waits with at most one entry, and is with at most one sender.
+//! Invariant: an account waits with at most one entry.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use account::Snapshot;
@@ -19,55 +18,34 @@ pub struct PendingPush {
     pub account: Arc<Account>,
     pub before: Arc<Snapshot>,
     pub after: Arc<Snapshot>,
+    /// Whether any of the changes was made at this site.
+    pub has_local_change: bool,
 }
 
 #[derive(Default)]
 pub struct PushQueue {
-    state: Mutex<QueueState>,
+    pending: Mutex<HashMap<AccountId, PendingPush>>,
     added: Notify,
-}
-
-#[derive(Default)]
-struct QueueState {
-    /// `None` for an account whose sender has taken all its changes.
-    pending: HashMap<AccountId, Option<PendingPush>>,
-    /// Those that have no sender yet.
-    new: Vec<AccountId>,
 }
 
 impl PushQueue {
     pub(in crate::accounts) fn add(&self, mut push: PendingPush) {
-        let QueueState { pending, new } = &mut *self.state.lock();
-        let is_full = pending.len() >= ACCOUNTS_MAX;
-        match pending.entry(push.account.id) {
-            Entry::Occupied(mut entry) => {
-                push.before = entry.get_mut().take().map_or(push.before, |earlier| earlier.before);
-                entry.insert(Some(push));
-            }
-            Entry::Vacant(_) if is_full => {
-                tracing::warn!(user = push.account.user, "too many pushes wait; one is dropped")
-            }
-            Entry::Vacant(entry) => {
-                new.push(*entry.key());
-                entry.insert(Some(push));
-                self.added.notify_one();
-            }
+        let mut pending = self.pending.lock();
+        if let Some(earlier) = pending.remove(&push.account.id) {
+            push.before = earlier.before;
+            push.has_local_change |= earlier.has_local_change;
         }
+        if pending.len() >= ACCOUNTS_MAX {
+            return tracing::warn!(user = push.account.user, "too many pushes wait; one is dropped");
+        }
+
+        pending.insert(push.account.id, push);
+        self.added.notify_one();
     }
 
-    /// Waits for accounts that need a sender.
-    pub async fn next(&self) -> Vec<AccountId> {
+    /// Waits for changes, and takes them all.
+    pub async fn next(&self) -> Vec<PendingPush> {
         self.added.notified().await;
-        std::mem::take(&mut self.state.lock().new)
-    }
-
-    /// After `None`, the sender must end.
-    pub fn take(&self, account: AccountId) -> Option<PendingPush> {
-        let pending = &mut self.state.lock().pending;
-        let push = pending.get_mut(&account)?.take();
-        if push.is_none() {
-            pending.remove(&account);
-        }
-        push
+        std::mem::take(&mut *self.pending.lock()).into_values().collect()
     }
 }

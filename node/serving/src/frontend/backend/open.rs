@@ -16,6 +16,7 @@ use crate::cluster::at_owner::{AccountRoute, Attempt, NoOwner};
 use crate::cluster::router::{OWNER_WAIT, RoutingError};
 use crate::frontend::resume::protocol_name;
 use crate::frontend::shared_mailbox::groups_of;
+use crate::services::admission::Occasion;
 use crate::services::{Purpose, Services};
 use crate::telemetry::activity::{Activity, ActivityKind};
 use crate::telemetry::deferrals::{ClientOutcome, ServiceStep};
@@ -89,17 +90,15 @@ impl Services {
         let note = |outcome| {
             self.metrics.deferrals.record(ServiceStep::Authentication, service, &checked.user, outcome)
         };
-        let mut record = outcome.inspect_err(|failed| note(failed.into()))?;
-        let user = record.user.as_str();
-        if let Some(why) = self.standby.refusal(service) {
-            let failed = LoginFailed::Unavailable(why.into());
-            record_refused_login(user, service, remote, &failed);
-            return Err(failed);
+        let record = outcome.inspect_err(|failed| note(failed.into()))?;
+        let user = record.user.clone();
+        let admitted = Box::pin(self.may_use(Occasion::Login(record), facts)).await;
+        // A standby refuses on purpose.
+        if self.standby.refusal(service).is_none() {
+            note(ClientOutcome::of(&admitted));
         }
-
-        let admitted = Box::pin(self.login_fields.run_programs(&mut record, facts)).await;
-        note(ClientOutcome::of(&admitted));
-        admitted?;
+        let record =
+            admitted.inspect_err(|failed| record_refused_login(user.as_str(), service, remote, failed))?;
 
         self.record_login(&record, service);
         self.events.publish(

@@ -11,6 +11,7 @@ use jmap::session::Listed;
 use jmap::{Call, CallOutcome, EmailCopy, ErrorKind, Subscriptions, Visitor};
 use model::user::account_id;
 use serde_json::Value;
+use session::submission::Submitted;
 use tokio::sync::OnceCell;
 
 use super::guards::Guarded;
@@ -162,7 +163,7 @@ impl jmap::request::Accounts for UserAccounts {
         };
         let [kind, description] =
             ["type", "description"].map(|name| error[name].as_str().unwrap_or_default());
-        client.log_refused(&format!("{kind}: {description:.500}"));
+        client.log_refused(Submitted::default(), &format!("{kind}: {description:.500}"));
     }
 
     async fn call(&self, account: &str, call: Call) -> jmap::Result<CallOutcome> {

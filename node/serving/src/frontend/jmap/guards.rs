@@ -9,6 +9,7 @@ use jmap::{Call, CallOutcome, ErrorKind};
 use super::login::Caller;
 use super::owner::unavailable;
 use crate::frontend::submission;
+use crate::services::admission::{Occasion, is_allowed};
 
 pub(super) enum Guarded {
     Passed(Call),
@@ -31,10 +32,10 @@ impl Caller {
     }
 
     async fn may_use(&self, service: &'static str) -> jmap::Result<bool> {
-        let auth = &self.connection.service.services.auth;
-        auth.admits_too(&self.record, &self.proof, &LoginContext { service, ..self.facts })
-            .await
-            .map_err(unavailable)
+        let occasion = Occasion::OtherService(&self.record, &self.proof);
+        let answer =
+            self.connection.service.services.may_use(occasion, &LoginContext { service, ..self.facts }).await;
+        is_allowed(answer).map_err(unavailable)
     }
 
     /// `None` if push is off.
@@ -51,6 +52,11 @@ impl Caller {
         if !self.may_use(self.facts.service).await? {
             return Err(ErrorKind::Forbidden.because("the credentials are no longer valid"));
         }
-        Ok(Some(PushCredential { login: login.to_owned(), kind, mark }))
+        Ok(Some(PushCredential {
+            login: login.to_owned(),
+            kind,
+            mark,
+            client: Some(pusher.client_of(&self.facts)),
+        }))
     }
 }

@@ -15,6 +15,7 @@ use jmap::push::PushKeys;
 use jmap::{Envelope, Files, Job, NotSent, States, Subscriptions, Visitor, Work};
 use locking::LeaseState;
 use model::MailboxName;
+use session::submission::{Submitted, message_id};
 use session::{RecipientRefused, SpoolFailed};
 use store::paths::Home;
 use store::spool::Spooled;
@@ -235,6 +236,12 @@ impl jmap::Host for OpenAccount {
             host_name: None,
         };
         let recipients: Vec<&str> = envelope.recipients.iter().map(String::as_str).collect();
+        let submitted = Submitted {
+            sender: Some(envelope.sender.clone()),
+            recipients: recipients.len(),
+            message_id: message_id(&message),
+            ..Submitted::default()
+        };
         let message = Outgoing::generated(&services.threads, message);
         let letter =
             Letter { sender: &envelope.sender, recipients: &recipients, message, client: Some(&client) };
@@ -244,16 +251,16 @@ impl jmap::Host for OpenAccount {
             client.note(&services.metrics, ClientOutcome::of_relay(why));
         }
 
-        sent.map_err(|failure| match failure {
+        let reply = sent.map_err(|failure| match failure {
             SendError::Unavailable(why) | SendError::Later(why) => NotSent::Later(why),
             SendError::Never(why) => NotSent::Never(why),
-            SendError::NoRecipient { address, reply } => NotSent::NoRecipient { address, reply },
+            SendError::NoRecipients { addresses, reply } => NotSent::NoRecipients { addresses, reply },
             SendError::TooLarge { bytes_max } => NotSent::TooLarge { bytes_max },
             SendError::TooManyRecipients { count_max } => NotSent::TooManyRecipients { count_max },
             SendError::Unknown(why) => NotSent::Unknown(why),
         })?;
         client.note(&services.metrics, ClientOutcome::Served);
-        client.log_sent(&envelope.sender, recipients.len());
+        client.log_sent(submitted, &reply);
         Ok(())
     }
 

@@ -57,7 +57,7 @@ impl JmapService {
         closing: watch::Receiver<bool>,
         jobs: &Runner,
     ) -> Result<Arc<Self>> {
-        let pusher = push.map(|options| push::Pusher::start(options, services, jobs));
+        let pusher = push.map(|options| push::Pusher::start(options, &config.cluster.site, services, jobs));
         let options = jmap::Options {
             site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
             message_bytes_max: usize::try_from(config.limits.message_size.0)?,

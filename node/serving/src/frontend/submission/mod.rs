@@ -1,35 +1,38 @@
-//! The submission service (RFC 6409): a proxy without a queue, which checks a login and passes each message to the relay.
+//! Drives the state machines of the submission service, [`session::submission`].
 //!
 //! [`login`] runs where the client's socket is, on a full node or on an edge. The rest runs on a full node.
 
 mod client;
-mod content;
 pub mod login;
-mod transaction;
+mod user;
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{LoginContext, SaslExchange, SaslProgress, UserRecord};
+use bytes::Bytes;
+use session::submission::{Sending, SendingOptions, SendingRequest, SmtpInput, is_host_name};
 use session::{AuthRequest, CloseReason, Connection, LoginFailed, SessionActivity};
 use tracing::Instrument as _;
 
 use super::clients::Frontend;
-use super::connection::broken;
 use super::edge_protocol::{Credentials, EdgeRequest, LoginReply, receive, send};
 use super::listener::{connection, log_end};
 use super::stream::Stream;
 use crate::cluster::sessions::{SessionRegistration, SessionSignal};
-use crate::relay::{Offers, Submitter};
+use crate::relay::{MtaSession, Offers, Submitter};
+use crate::telemetry::deferrals::ClientOutcome;
 use crate::time;
 pub use client::SmtpClient;
-use login::{CredentialCheck, is_host_name};
-use transaction::SubmissionSession;
+use login::{AcceptedClient, CredentialCheck};
+use user::SendingUser;
 
 /// The name in logs and metrics, and the service for which the user databases are asked.
 pub const PROTOCOL: &str = "smtp";
 /// RFC 5321 §4.5.3.2.7 asks for five minutes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+const USER_LEFT: &str = "the account was deleted or renamed";
 
 /// Checks credentials against this node's databases.
 struct LocalCheck<'a> {
@@ -37,7 +40,7 @@ struct LocalCheck<'a> {
     facts: LoginContext,
     registration: &'a SessionRegistration,
     exchange: Option<SaslExchange>,
-    user: Option<String>,
+    user: Option<SendingUser>,
 }
 
 impl<'a> LocalCheck<'a> {
@@ -65,8 +68,8 @@ impl<'a> LocalCheck<'a> {
             return Err(LoginFailed::TooManySessions);
         }
 
-        self.user = Some(user.clone());
-        let activity = SessionActivity { user: self.user.clone(), command: "waiting", mailbox: None };
+        self.user = Some(SendingUser::new(record, &services.directory));
+        let activity = SessionActivity { user: Some(user.clone()), command: "waiting", mailbox: None };
         self.registration.update(activity, self.facts.tls);
         services.sessions.set_app_password(&self.registration.id(), record.app_password);
         Ok(user)
@@ -120,7 +123,7 @@ impl Frontend {
         let mut client = SmtpClient::new(&mut stream, &self.listeners);
         let mut check = LocalCheck::new(self, facts, &registration);
         match login::run(&mut client, &mut check).await {
-            Ok(host_name) => self.take_messages(client, check, host_name).await,
+            Ok(accepted) => self.take_messages(client, check, accepted).await,
             Err(closing) => closing,
         }
     }
@@ -142,7 +145,8 @@ impl Frontend {
         let Some(host_name) = login.await?? else { return Ok(()) };
 
         let _counted = listeners.count_open();
-        let session = self.take_messages(SmtpClient::new(&mut stream, listeners), check, host_name);
+        let accepted = AcceptedClient { host_name, unread: Bytes::new() };
+        let session = self.take_messages(SmtpClient::new(&mut stream, listeners), check, accepted);
         async { log_end(&session.await, facts.remote) }.instrument(span).await;
         Ok(())
     }
@@ -152,14 +156,14 @@ impl Frontend {
         &self,
         mut client: SmtpClient<'_>,
         check: LocalCheck<'_>,
-        host_name: String,
+        accepted: AcceptedClient,
     ) -> CloseReason {
         let LocalCheck { facts, registration, user, .. } = check;
         let Some((user, relay)) = user.zip(self.services.relay.as_deref()) else {
             tracing::warn!("an edge has a submission listener, but this node has no relay.to");
-            return client
-                .close("421 4.3.5 This server has no relay", CloseReason::Failed("no relay".to_owned()))
-                .await;
+            // The client may be gone.
+            let _ = client.write(b"421 4.3.5 This server has no relay\r\n").await;
+            return CloseReason::Failed("no relay".to_owned());
         };
 
         let mut signals = registration.end.clone();
@@ -171,16 +175,76 @@ impl Frontend {
                 "the session has ended"
             }
         };
-        let submitter =
-            Submitter { protocol: PROTOCOL, user, remote: facts.remote, host_name: Some(host_name) };
-        let session = SubmissionSession::new(self, &mut client, relay, submitter);
+
+        let AcceptedClient { host_name, unread } = accepted;
+        let submitter = Submitter {
+            protocol: PROTOCOL,
+            user: user.name.clone(),
+            remote: facts.remote,
+            host_name: Some(host_name.clone()),
+        };
+        let options = SendingOptions {
+            host: Arc::clone(&self.listeners.host),
+            session: registration.id(),
+            host_name,
+            remote: facts.remote,
+            tls: facts.tls,
+            message_bytes_max: self.listeners.message_bytes_max,
+            adds_received: relay.adds_received(),
+        };
+        let mut sending = Sending::new(options, &unread);
+        let mut mta = MtaSession::new(relay, &submitter);
 
         let why = tokio::select! {
             biased;
             why = kicked => why,
-            ended = session.run() => return ended.unwrap_or_else(|error| broken(&error)),
+            () = user.left(&self.services.directory) => USER_LEFT,
+            closing = self.pass_on(&mut sending, &mut client, &mut mta, &user) => {
+                mta.quit();
+                return closing;
+            }
         };
-        client.close(&format!("421 4.7.0 {why}"), CloseReason::Kicked(why)).await
+        client.end(&mut sending, SmtpInput::Kicked(why)).await
+    }
+
+    async fn pass_on(
+        &self,
+        sending: &mut Sending,
+        client: &mut SmtpClient<'_>,
+        mta: &mut MtaSession<'_>,
+        user: &SendingUser,
+    ) -> CloseReason {
+        let submitter = mta.client();
+        let metrics = &self.services.metrics;
+        loop {
+            let request = match client.next_request(sending).await {
+                Ok(request) => request,
+                Err(closing) => return closing,
+            };
+            let is_decisive = matches!(request, SendingRequest::Begin(_) | SendingRequest::Finish(_));
+            if is_decisive && user.has_just_left(&self.services).await {
+                return client.end(sending, SmtpInput::Kicked(USER_LEFT)).await;
+            }
+
+            match request {
+                SendingRequest::Extensions => sending.offer(self.submission_offers().keywords()),
+                SendingRequest::Begin(mail) => sending.relayed(mta.begin(&mail).await, time::unix_s()),
+                SendingRequest::Command(line) => sending.relayed(mta.command(&line).await, time::unix_s()),
+                SendingRequest::Content(content) => mta.write(&content).await,
+                SendingRequest::Finish(dot) => sending.relayed(mta.finish(&dot).await, time::unix_s()),
+                SendingRequest::Abandon => mta.abandon(),
+                SendingRequest::Sent(message, reply) => {
+                    submitter.note(metrics, ClientOutcome::Served);
+                    submitter.log_sent(message, &reply);
+                }
+                SendingRequest::Refused(message, refusal) => {
+                    if refusal.reply.starts_with('4') {
+                        submitter.note(metrics, ClientOutcome::of_relay(&refusal.why));
+                    }
+                    submitter.log_refused(message, &refusal.why);
+                }
+            }
+        }
     }
 }
 

@@ -1,11 +1,15 @@
-//! Sends the pushes of JMAP subscriptions (RFC 8620 §7.2), from the node and the site where a change was made.
+//! Sends the pushes of JMAP subscriptions (RFC 8620 §7.2), from the account's owner.
+//!
+//! The site that a client uses pushes every change once it has it, so the client finds what it is told about. Another
+//! site pushes its own changes only while it cannot reach that one.
 //!
 //! Invariants:
-//! - Each attempt first checks that the subscription exists, and that its credentials are still valid.
+//! - Each attempt first checks that the subscription exists, and that its client could still log in.
+//! - Only the client's site ends a subscription for its credentials. Another may have other hashes of the same password.
 //! - A URL gets nothing but its verification code until the client has returned that code.
-//! - One account has at most [`REQUESTS_OF_ACCOUNT_MAX`] requests under way, so its slow URLs delay only its own pushes.
 
 mod crypto;
+mod outbox;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,28 +19,29 @@ use async_trait::async_trait;
 use auth::app_password::AppPassword;
 use auth::authenticator::standing::MarkScope;
 use auth::passdb::Network;
-use auth::{Authenticator, Unavailable};
-use http_client::{PublicClient, TlsConfig, is_public};
-use jmap::States;
-use jmap::push::{CredentialKind, PushCredential, PushKeys, PushSubscription, changed_states};
+use auth::{LoginContext, Unavailable};
+use http_client::{PostReply, PublicClient, TlsConfig, is_public};
+use jmap::push::{CredentialKind, PushClient, PushCredential, PushKeys, PushSubscription, changed_states};
 use jobs::{Job, Next, Runner, Trigger};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use crate::accounts::observers::pushes::PendingPush;
-use crate::accounts::observers::pushes::PushQueue;
+use crate::accounts::Account;
+use crate::accounts::observers::pushes::{PendingPush, PushQueue};
 use crate::services::Services;
+use crate::services::admission::{Occasion, is_allowed};
+use crate::telemetry::metrics::ByOutcome;
 use crate::time;
 use crypto::DeviceKeys;
 pub use crypto::ServerKey;
+use outbox::{Backoff, Outboxes, PushMessage, Queued, Throttle};
 
 const REQUESTS_MAX: usize = 128;
-const REQUESTS_OF_ACCOUNT_MAX: usize = 2;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The changes of this long become one push.
+/// After a push, the changes of this long become the next one.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Before each attempt.
-const DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(2), Duration::from_secs(10)];
+/// Bounds how often the states of a busy account are computed.
+const REST: Duration = Duration::from_millis(100);
 /// How long a push service keeps a push for a device that is off.
 const TTL_S: u32 = 86_400;
 
@@ -51,17 +56,61 @@ pub(super) struct Pusher {
     key: ServerKey,
     contact: String,
     client: Arc<PublicClient>,
-    auth: Arc<Authenticator>,
+    /// This site's name.
+    site: String,
+    services: Arc<Services>,
     requests: Semaphore,
+    outboxes: Outboxes,
 }
 
 enum Attempt {
-    Done,
+    Sent,
+    /// The subscription is gone, or its client gets nothing from this site now.
+    Withheld,
     /// The subscription has ended.
     Ended,
     Refused(String),
     /// Another attempt may succeed.
-    Failed(String),
+    Failed(String, Throttle),
+}
+
+impl Attempt {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Sent => "sent",
+            Self::Withheld => "withheld",
+            Self::Ended => "ended",
+            Self::Refused(_) => "refused",
+            Self::Failed(..) => "failed",
+        }
+    }
+
+    fn of(reply: &PostReply) -> Self {
+        let why = format!("the push service replies {}", reply.status);
+        match (reply.status, reply.retry_after.as_deref().and_then(delay_until)) {
+            (200..300, _) => Self::Sent,
+            (404 | 410, _) => Self::Ended,
+            (429 | 500.., Some(delay)) => Self::Failed(why, Throttle::RetryAfter(delay)),
+            (429, None) => Self::Failed(why, Throttle::Unspecified),
+            (500.., None) => Self::Failed(why, Throttle::None),
+            _ => Self::Refused(why),
+        }
+    }
+}
+
+/// Reads `Retry-After`.
+fn delay_until(text: &str) -> Option<Duration> {
+    let of_date = || u64::try_from(message::date::parse(text.as_bytes())?.unix - time::unix_s()).ok();
+    text.trim().parse().ok().or_else(of_date).map(Duration::from_secs)
+}
+
+/// The task that empties one subscription's outbox.
+struct Sender {
+    pusher: Arc<Pusher>,
+    account: Arc<Account>,
+    subscription: String,
+    /// The account's share of the requests.
+    requests: Arc<Semaphore>,
 }
 
 struct SendPushes {
@@ -80,31 +129,33 @@ impl Job for SendPushes {
     }
 
     async fn step(&mut self) -> anyhow::Result<Next> {
-        for account in self.queue.next().await {
-            let pusher = Arc::clone(&self.pusher);
-            let queue = Arc::clone(&self.queue);
-            tokio::spawn(async move {
-                while let Some(push) = queue.take(account) {
-                    pusher.send_all(push).await;
-                    tokio::time::sleep(PAUSE).await;
-                }
-            });
+        for push in self.queue.next().await {
+            self.pusher.distribute(&push);
+            tokio::task::coop::consume_budget().await;
         }
+        tokio::time::sleep(REST).await;
         Ok(Next::OnTrigger)
     }
 }
 
 impl Pusher {
-    pub(super) fn start(options: PushOptions, services: &Services, jobs: &Runner) -> Arc<Self> {
+    pub(super) fn start(
+        options: PushOptions,
+        site: &str,
+        services: &Arc<Services>,
+        jobs: &Runner,
+    ) -> Arc<Self> {
         let PushOptions { key, contact, allowed_networks, tls } = options;
-        let is_allowed = move |address| {
+        let is_reachable = move |address| {
             is_public(address) || allowed_networks.iter().any(|network| network.contains(address))
         };
         let pusher = Arc::new(Self {
             key,
             contact,
-            client: Arc::new(PublicClient::new(&tls, is_allowed)),
-            auth: Arc::clone(&services.auth),
+            client: Arc::new(PublicClient::new(&tls, is_reachable)),
+            site: site.to_owned(),
+            services: Arc::clone(services),
+            outboxes: Outboxes::default(),
             requests: Semaphore::new(REQUESTS_MAX),
         });
 
@@ -133,84 +184,85 @@ impl Pusher {
     pub(super) async fn mark(&self, login: &str, kind: CredentialKind) -> Result<String, Unavailable> {
         let scope =
             if kind == CredentialKind::Password { MarkScope::AccessAndPassword } else { MarkScope::Access };
-        Ok(self.key.conceal(&self.auth.login_mark(login, "jmap", scope).await?))
+        Ok(self.key.conceal(&self.services.auth.login_mark(login, "jmap", scope).await?))
     }
 
-    async fn is_valid(&self, credential: &PushCredential, snapshot: &Snapshot) -> Result<bool, Unavailable> {
-        if let CredentialKind::AppPassword(id) = credential.kind {
-            let mut all =
-                snapshot.metadata.app_passwords.values().flat_map(|stored| serde_json::from_slice(stored));
-            if !all.any(|password: AppPassword| password.id() == id && !password.is_expired(time::unix_s())) {
-                return Ok(false);
-            }
-        }
-        Ok(self.mark(&credential.login, credential.kind).await? == credential.mark)
+    pub(super) fn client_of(&self, facts: &LoginContext) -> PushClient {
+        PushClient { site: self.site.clone(), remote: facts.remote, peer: facts.peer, tls: facts.tls }
     }
 
-    async fn send_all(&self, push: PendingPush) {
+    fn is_clients_site(&self, credential: &PushCredential) -> bool {
+        credential.client.as_ref().is_some_and(|client| client.site == self.site)
+    }
+
+    /// Puts the news into the outbox of each subscription that this site has to tell.
+    fn distribute(self: &Arc<Self>, push: &PendingPush) {
         let account = &push.account;
         let changed = changed_states([&push.before, &push.after], account.generation(), &account.user);
         let earlier = PushSubscription::all_of(&push.before);
-        let requests = Semaphore::new(REQUESTS_OF_ACCOUNT_MAX);
 
-        let sends = PushSubscription::all_of(&push.after).into_iter().filter_map(|(id, subscription)| {
-            let message = match subscription.is_verified {
-                true => state_change(&account.id.to_string(), &changed, subscription.types.as_deref())?,
-                false if earlier.contains_key(&id) => return None,
-                false => json!({
-                    "@type": "PushVerification", "pushSubscriptionId": id, "verificationCode": subscription.verification_code,
-                }),
+        for (id, PushSubscription { credential, types, is_verified, .. }) in
+            PushSubscription::all_of(&push.after)
+        {
+            let replicator = self.services.registry.replicator();
+            let is_left_to_peer =
+                credential.client.as_ref().is_some_and(|client| replicator.reaches(&client.site));
+            if !self.is_clients_site(&credential) && (is_left_to_peer || !push.has_local_change) {
+                continue;
+            }
+
+            let mut wanted = changed.clone();
+            wanted.retain(|name, _| types.as_ref().is_none_or(|types| types.contains(name)));
+            let message = match is_verified {
+                true if !wanted.is_empty() => PushMessage::Changed(wanted),
+                false if !earlier.contains_key(&id) => PushMessage::Verification,
+                true | false => continue,
             };
-            Some(self.send(&push, id, message, &requests))
-        });
-        futures::future::join_all(sends).await;
-    }
 
-    async fn send(&self, push: &PendingPush, id: String, message: Value, requests: &Semaphore) {
-        let account = &push.account;
-        for delay in DELAYS {
-            tokio::time::sleep(delay).await;
-            let own_turn = requests.acquire().await;
-            let turn = self.requests.acquire().await;
-            let snapshot = account.snapshot().unwrap_or_else(|| Arc::clone(&push.after));
-            let attempt = self.attempt(&snapshot, &id, &message).await;
-            drop((turn, own_turn));
-
-            match attempt {
-                Attempt::Done => return,
-                Attempt::Refused(why) => {
-                    return tracing::info!(user = account.user, id, why, "a push was refused");
+            match self.outboxes.add(account.id, &id, message) {
+                Queued::NeedsSender(requests) => {
+                    let sender = Sender {
+                        pusher: Arc::clone(self),
+                        account: Arc::clone(account),
+                        subscription: id,
+                        requests,
+                    };
+                    tokio::spawn(sender.run(Arc::clone(&push.after)));
                 }
-                Attempt::Failed(why) => {
-                    tracing::info!(user = account.user, id, why, "an attempt to push has failed")
-                }
-                Attempt::Ended => {
-                    // After a failure, the next change finds it ended again.
-                    let _ = account.request(PushSubscription::removal(&id).into()).await;
-                    return tracing::info!(user = account.user, id, "a push subscription has ended");
+                Queued::HasSender => {}
+                Queued::Dropped => {
+                    tracing::warn!(user = account.user, "too many pushes wait; one is dropped")
                 }
             }
         }
     }
 
-    async fn attempt(&self, snapshot: &Snapshot, id: &str, message: &Value) -> Attempt {
-        let Some(subscription) = PushSubscription::all_of(snapshot).remove(id) else { return Attempt::Done };
-        match self.is_valid(&subscription.credential, snapshot).await {
-            Ok(true) if subscription.expires_s > time::unix_s() => {}
-            Ok(_) => return Attempt::Ended,
-            Err(Unavailable(why)) => return Attempt::Failed(why),
+    /// Returns what happens in place of the push, unless the subscription's client could still log in.
+    async fn obstacle(
+        &self,
+        subscription: &PushSubscription,
+        snapshot: &Snapshot,
+    ) -> Result<Option<Attempt>, Unavailable> {
+        let credential = &subscription.credential;
+        if subscription.expires_s <= time::unix_s() || is_revoked(credential.kind, snapshot) {
+            return Ok(Some(Attempt::Ended));
+        }
+        if self.mark(&credential.login, credential.kind).await? != credential.mark {
+            return Ok(Some(if self.is_clients_site(credential) {
+                Attempt::Ended
+            } else {
+                Attempt::Withheld
+            }));
         }
 
-        match self.post(subscription, message).await {
-            Ok(200..300) => Attempt::Done,
-            Ok(404 | 410) => Attempt::Ended,
-            Ok(status @ (429 | 500..)) => Attempt::Failed(format!("the push service replies {status}")),
-            Ok(status) => Attempt::Refused(format!("the push service replies {status}")),
-            Err(why) => Attempt::Failed(why),
-        }
+        let Some(client) = &credential.client else { return Ok(None) };
+        let facts =
+            LoginContext { peer: client.peer, ..LoginContext::direct("jmap", client.remote, client.tls) };
+        let answer = self.services.may_use(Occasion::Push(&credential.login), &facts).await;
+        Ok((!is_allowed(answer)?).then_some(Attempt::Withheld))
     }
 
-    async fn post(&self, subscription: PushSubscription, message: &Value) -> Result<u16, String> {
+    async fn post(&self, subscription: PushSubscription, message: &Value) -> Result<PostReply, String> {
         let origin = self.client.origin(&subscription.url)?;
         let mut headers = vec![
             ("Content-Type", "application/json".to_owned()),
@@ -234,9 +286,75 @@ impl Pusher {
     }
 }
 
-/// `None` if no wanted type has changed.
-fn state_change(account: &str, changed: &States, types: Option<&[String]>) -> Option<Value> {
-    let mut wanted = changed.clone();
-    wanted.retain(|name, _| types.is_none_or(|types| types.contains(name)));
-    (!wanted.is_empty()).then(|| json!({ "@type": "StateChange", "changed": { account: wanted } }))
+fn is_revoked(kind: CredentialKind, snapshot: &Snapshot) -> bool {
+    let CredentialKind::AppPassword(id) = kind else { return false };
+    let mut all = snapshot.metadata.app_passwords.values().flat_map(|stored| serde_json::from_slice(stored));
+    !all.any(|password: AppPassword| password.id() == id && !password.is_expired(time::unix_s()))
+}
+
+impl Sender {
+    /// `changed` serves for the first attempt, in case the account has just been closed.
+    async fn run(self, changed: Arc<Snapshot>) {
+        let Self { pusher, account, subscription: id, .. } = &self;
+        let user = &account.user;
+        let mut changed = Some(changed);
+        let mut backoff = Backoff::default();
+        let mut unsent = None;
+
+        while let Some(message) = pusher.outboxes.take(account.id, id, unsent.take()) {
+            let attempt = self.attempt(&message, changed.take()).await;
+            pusher.services.metrics.pushes.get_or_create(&ByOutcome { result: attempt.name() }).inc();
+
+            match attempt {
+                Attempt::Sent | Attempt::Withheld => {}
+                Attempt::Refused(why) => tracing::info!(user, id, why, "a push was refused"),
+                Attempt::Ended => {
+                    // After a failure, the next change finds it ended again.
+                    let _ = account.request(PushSubscription::removal(id).into()).await;
+                    tracing::info!(user, id, "a push subscription has ended");
+                }
+                Attempt::Failed(why, throttle) => {
+                    let delay = backoff.fail(throttle).max(PAUSE);
+                    tracing::info!(user, id, why, pause_s = delay.as_secs(), "an attempt to push has failed");
+                    if !backoff.is_exhausted() {
+                        unsent = Some(message);
+                    }
+                    tokio::time::sleep(delay).await;
+                    continue;
+                }
+            }
+            backoff = Backoff::default();
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    async fn attempt(&self, message: &PushMessage, changed: Option<Arc<Snapshot>>) -> Attempt {
+        let _own_turn = self.requests.acquire().await;
+        let _turn = self.pusher.requests.acquire().await;
+
+        let Some(snapshot) = self.account.snapshot().or(changed) else { return Attempt::Withheld };
+        let Some(subscription) = PushSubscription::all_of(&snapshot).remove(&self.subscription) else {
+            return Attempt::Withheld;
+        };
+        match self.pusher.obstacle(&subscription, &snapshot).await {
+            Ok(None) => {}
+            Ok(Some(instead)) => return instead,
+            Err(Unavailable(why)) => return Attempt::Failed(why, Throttle::None),
+        }
+
+        let body = match message {
+            PushMessage::Changed(states) => {
+                json!({ "@type": "StateChange", "changed": { self.account.id.to_string(): states } })
+            }
+            PushMessage::Verification => json!({
+                "@type": "PushVerification",
+                "pushSubscriptionId": self.subscription,
+                "verificationCode": subscription.verification_code,
+            }),
+        };
+        match self.pusher.post(subscription, &body).await {
+            Ok(reply) => Attempt::of(&reply),
+            Err(why) => Attempt::Failed(why, Throttle::None),
+        }
+    }
 }

@@ -4,16 +4,17 @@
 //! a second message, within the content.
 
 use bytes::BytesMut;
-use codec::pop3::DotStuffer;
+
+use crate::pop3::DotStuffer;
 
 #[derive(Default)]
-pub(crate) struct ContentEncoder {
+pub struct ContentEncoder {
     is_after_cr: bool,
     stuffer: DotStuffer,
 }
 
 impl ContentEncoder {
-    pub(crate) fn push(&mut self, chunk: &[u8]) -> BytesMut {
+    pub fn push(&mut self, chunk: &[u8]) -> BytesMut {
         let mut out = BytesMut::new();
         for piece in chunk.split_inclusive(|byte| matches!(byte, b'\r' | b'\n')) {
             match piece {
@@ -30,7 +31,7 @@ impl ContentEncoder {
     }
 
     /// The final dot.
-    pub(crate) fn finish(self) -> BytesMut {
+    pub fn finish(self) -> BytesMut {
         let mut out = BytesMut::new();
         self.stuffer.finish(&mut out);
         out

@@ -1,7 +1,11 @@
 //! Holds every rule about logins against every way in. A new listener fails here until it is in one of the two lists.
 
+mod through_another_node;
+
 use std::any::Any;
 use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -28,7 +32,7 @@ struct Way {
     service: &'static str,
     /// Its name for Lua and in the log.
     protocol: &'static str,
-    log_in: fn(&Site, &str) -> Admitted,
+    log_in: fn(&Doors, &str) -> Admitted,
 }
 
 const WAYS: [Way; 6] = [
@@ -36,8 +40,8 @@ const WAYS: [Way; 6] = [
         listener: "imap",
         service: "imap",
         protocol: "imap",
-        log_in: |site, password| {
-            site.converse("imap", &format!("a AUTHENTICATE PLAIN {}", plain(password)), |client| {
+        log_in: |doors, password| {
+            doors.converse("imap", &format!("a AUTHENTICATE PLAIN {}", plain(password)), |client| {
                 client.read_reply("a ").contains("a OK")
             })
         },
@@ -46,8 +50,8 @@ const WAYS: [Way; 6] = [
         listener: "pop3",
         service: "pop3",
         protocol: "pop3",
-        log_in: |site, password| {
-            site.converse("pop3", &format!("AUTH PLAIN {}", plain(password)), |client| {
+        log_in: |doors, password| {
+            doors.converse("pop3", &format!("AUTH PLAIN {}", plain(password)), |client| {
                 [(); 2].map(|()| client.read_until("\r\n"))[1].starts_with("+OK")
             })
         },
@@ -56,8 +60,8 @@ const WAYS: [Way; 6] = [
         listener: "managesieve",
         service: "sieve",
         protocol: "managesieve",
-        log_in: |site, password| {
-            site.converse(
+        log_in: |doors, password| {
+            doors.converse(
                 "managesieve",
                 &format!("AUTHENTICATE \"PLAIN\" \"{}\"", plain(password)),
                 |client| {
@@ -71,14 +75,14 @@ const WAYS: [Way; 6] = [
         listener: "jmap",
         service: "jmap",
         protocol: "jmap",
-        log_in: |site, password| Some(Box::new(Jmap::login(site.jmap, ADA, password, TIMEOUT).ok()?)),
+        log_in: |doors, password| Some(Box::new(Jmap::login(doors.jmap, ADA, password, TIMEOUT).ok()?)),
     },
     Way {
         listener: "submission",
         service: "smtp",
         protocol: "smtp",
-        log_in: |site, password| {
-            let mut smtp = Smtp::connect(site.submission);
+        log_in: |doors, password| {
+            let mut smtp = Smtp::connect(doors.submission);
             (smtp.authenticate(ADA, password) == 235).then(|| Box::new(smtp) as _)
         },
     },
@@ -86,12 +90,12 @@ const WAYS: [Way; 6] = [
         listener: "sasl",
         service: "smtp",
         protocol: "smtp",
-        log_in: |site, password| {
+        log_in: |doors, password| {
             let request = format!(
                 "VERSION\t1\t2\nCPID\t1\nAUTH\t1\tPLAIN\tservice=smtp\tsecured\tresp={}",
                 plain(password)
             );
-            site.converse("sasl", &request, |client| {
+            doors.converse("sasl", &request, |client| {
                 client.read_reply("DONE");
                 client.read_until("\n").starts_with("OK")
             })
@@ -103,10 +107,27 @@ fn plain(password: &str) -> String {
     STANDARD.encode(format!("\0{ADA}\0{password}"))
 }
 
-struct Site {
-    node: Node,
+/// The listeners of one node.
+struct Doors {
+    /// The directory of the UNIX sockets.
+    sockets: PathBuf,
     jmap: SocketAddr,
     submission: SocketAddr,
+}
+
+impl Doors {
+    fn converse(&self, socket: &str, login: &str, is_accepted: fn(&mut SocketClient) -> bool) -> Admitted {
+        let stream = UnixStream::connect(self.sockets.join(socket)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut client = SocketClient::new(stream);
+        client.send_line(login);
+        is_accepted(&mut client).then(|| Box::new(client) as _)
+    }
+}
+
+struct Site {
+    node: Node,
+    doors: Doors,
     mta: Mta,
 }
 
@@ -123,13 +144,8 @@ impl Site {
             ));
         node.write("denied", "nobody@example.org:\n");
         node.write("hooks.lua", "function on_login() end");
-        Self { node: node.started(), jmap, submission, mta }
-    }
-
-    fn converse(&self, socket: &str, login: &str, is_accepted: fn(&mut SocketClient) -> bool) -> Admitted {
-        let mut client = self.node.connect(socket);
-        client.send_line(login);
-        is_accepted(&mut client).then(|| Box::new(client) as _)
+        let doors = Doors { sockets: node.path("run"), jmap, submission };
+        Self { node: node.started(), doors, mta }
     }
 
     fn set_fields(&self, fields: &str) {
@@ -159,7 +175,7 @@ impl Site {
     fn admitting(&self, password: &str) -> Vec<&'static str> {
         let admits = |way: &&Way| {
             self.kick();
-            (way.log_in)(self, password).is_some()
+            (way.log_in)(&self.doors, password).is_some()
         };
         WAYS.iter().filter(admits).map(|way| way.listener).collect()
     }
@@ -228,7 +244,7 @@ fn every_way_in_logs_a_wrong_password_for_fail2ban() {
     assert_eq!(site.admitting("wrong"), [""; 0]);
     assert_eq!(site.node.log().matches("login failed").count(), WAYS.len());
 
-    let filter = include_str!("../../../packaging/fail2ban-filter.conf");
+    let filter = include_str!("../../../../packaging/fail2ban-filter.conf");
     let matched = filter.split("service=\"(?:").nth(1).unwrap().split(')').next().unwrap();
     for Way { protocol, .. } in &WAYS {
         assert!(
@@ -247,9 +263,9 @@ fn every_session_counts_for_its_own_protocol_and_ends_with_its_app_password() {
     // The sessions of `listen.sasl` are the MTA's.
     let ways = || WAYS.iter().filter(|way| way.listener != "sasl");
 
-    let _held: Vec<_> = ways().map(|way| (way.log_in)(&site, &password).expect(way.listener)).collect();
+    let _held: Vec<_> = ways().map(|way| (way.log_in)(&site.doors, &password).expect(way.listener)).collect();
     assert_eq!(site.node.roost(&["who"]).ok().matches(ADA).count(), ways().count());
-    ways().for_each(|way| assert!((way.log_in)(&site, "secret").is_none(), "{}", way.listener));
+    ways().for_each(|way| assert!((way.log_in)(&site.doors, "secret").is_none(), "{}", way.listener));
 
     site.node.roost(&["password", "revoke", ADA, "phone"]).ok();
     eventually("the sessions end", || (!site.node.roost(&["who"]).ok().contains(ADA)).then_some(()));
@@ -260,7 +276,7 @@ fn jmap_does_no_work_of_a_service_from_which_the_user_is_barred() {
     let site = Site::start();
     for password in ["secret".to_owned(), site.add_password("phone", "jmap")] {
         site.kick();
-        let mut ada = Jmap::login(site.jmap, ADA, &password, TIMEOUT).unwrap();
+        let mut ada = Jmap::login(site.doors.jmap, ADA, &password, TIMEOUT).unwrap();
         let mut try_both = || {
             let sent = submit(&mut ada, &format!("From: {ADA}\r\nTo: a@x\r\n\r\n"));
             [sent["type"] != "forbiddenToSend", ada.call("SieveScript/get", json!({})).is_ok()]
@@ -272,6 +288,26 @@ fn jmap_does_no_work_of_a_service_from_which_the_user_is_barred() {
         assert_eq!(try_both(), [true, false]);
     }
     assert_eq!(site.mta.sent().len(), 2);
+}
+
+#[test]
+fn jmap_does_no_work_of_a_service_whose_program_refuses_the_user() {
+    let mut site = Site::start();
+    let program = site.node.path("bin/after");
+    site.node.write("bin/after", "#!/bin/sh\n");
+    site.node.restart_adding(&format!(
+        "[[auth.post_login]]\ncommand = [{program:?}]\nservices = ['sieve', 'submission']\n"
+    ));
+
+    let mut ada = Jmap::login(site.doors.jmap, ADA, "secret", TIMEOUT).unwrap();
+    for (end, is_allowed) in
+        [("exit 1", false), ("exec \"$1\"", true), ("env; exit 0", false), ("exec $*", true)]
+    {
+        site.node.write("bin/after", &format!("#!/bin/sh\n{end}\n"));
+        let sent = submit(&mut ada, &format!("From: {ADA}\r\nTo: a@x\r\n\r\n"));
+        let works = [sent["undoStatus"] == "final", ada.call("SieveScript/get", json!({})).is_ok()];
+        assert_eq!(works, [is_allowed; 2], "{end}");
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 const CARRIAGE_RETURNS_MAX: usize = 998;
 
 #[derive(Default)]
-pub(super) struct ContentReader {
+pub struct ContentReader {
     line: LineSoFar,
     /// The CRs that have been read but not written.
     carriage_returns: usize,
@@ -38,7 +38,7 @@ enum LineEnd {
 
 impl ContentReader {
     /// Appends the text of `input` to `out`. Once the content ends, returns how many bytes of `input` belong to it.
-    pub(super) fn push(&mut self, input: &[u8], out: &mut BytesMut) -> Option<usize> {
+    pub fn push(&mut self, input: &[u8], out: &mut BytesMut) -> Option<usize> {
         for (index, &byte) in input.iter().enumerate() {
             match byte {
                 b'\n' if self.is_at_final_dot() => return Some(index + 1),

@@ -50,7 +50,7 @@ pub use sections::{
     Config, Dict, DictMap, Encryption, Events, Extractor, Gssapi, ImapSieve, Jmap, Limits, Listen, Lmtp, Log,
     Lua, Mail, Mailbox, Member, Metrics, Node, Objects, PassdbEntry, PostLogin, PublicNamespace, Push,
     Quirks, Quota, QuotaWarning, Relay, Replication, ReplicationSite, ReplicationUsers, Retention,
-    ScoreHeader, Search, Sieve, SieveProgram, Sni, Tls, VirtualMailbox, Webhook,
+    ScoreHeader, Search, Sieve, SieveProgram, Sni, Tls, VirtualMailbox, Webhook, is_greeting,
 };
 pub use user_path::UserPath;
 pub use value::{

@@ -189,6 +189,7 @@ fn settings(entry: &PassdbEntry) -> Vec<(String, SecretText)> {
         ("jwks_url", entry.jwks_url.clone()),
         ("issuers", entry.issuers.as_ref().map(|list| list.join(" "))),
         ("audience", entry.audience.as_ref().map(|list| list.join(" "))),
+        ("tls_server_name", entry.tls_server_name.clone()),
         ("tls_ca_cert_file", entry.tls_ca_cert_file.as_ref().map(|path| path.display().to_string())),
     ];
 

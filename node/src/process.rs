@@ -21,7 +21,7 @@ use crate::server::rehearsal::{self, Scratch};
 use crate::server::sockets::{self, Sockets};
 use crate::server::{Misconfigured, Stop, options};
 use crate::settings::node_file::NodeFile;
-use crate::telemetry::{activity, logging};
+use crate::telemetry::{activity, dovecot_syslog, logging};
 use crate::volume::{claim, startup_check};
 
 /// Whom a full node serves.
@@ -84,6 +84,7 @@ pub fn run(
     )
     .map_err(Misconfigured::of)?;
     activity::start(&config.node.state_dir, config.node.id, config.log.activity.0)?;
+    dovecot_syslog::start(&config.log);
 
     let outcome = runtime.block_on(crate::server::serve(config, config_file, sockets, hangup, runner));
     activity::flush();

@@ -84,7 +84,7 @@ fn fill(root: &Path, binary: &Path, tree: &Path) -> Result<()> {
     write(&share.join("doc/roost/third-party-licences"), licences::notices(root)?.as_bytes(), 0o644)?;
     // These are outside /usr/bin, so that the package can be installed beside Dovecot.
     fs::create_dir_all(tree.join("usr/lib/roost"))?;
-    ["doveadm", "dovecot-lda"]
+    ["doveadm", "doveconf", "dovecot", "dovecot-lda", "sievec"]
         .iter()
         .try_for_each(|name| symlink("../../bin/roost", tree.join("usr/lib/roost").join(name)))?;
     output(Command::new(binary).arg("man").arg(share.join("man/man1")))?;

@@ -30,6 +30,7 @@ mod replica;
 mod scripts;
 mod search;
 mod sharing;
+mod stacks;
 mod storage;
 mod submission;
 #[cfg(test)]
@@ -130,6 +131,7 @@ struct Importer {
 pub fn import(file: &Path, options: &ImportOptions) -> Result<Imported, ConfError> {
     let file = std::path::absolute(file)?;
     let conf = dovecot_conf::read_config(&file, &read_file)?;
+    let stack = stacks::Stack::recognize(&conf);
     let mut importer = Importer { conf, directory: file.with_file_name(""), ..Importer::default() };
     for (key, path) in [("node.state_dir", &options.state_dir), ("node.admin_socket", &options.admin_socket)]
     {
@@ -159,6 +161,7 @@ pub fn import(file: &Path, options: &ImportOptions) -> Result<Imported, ConfErro
     importer.scripts();
     importer.search_and_push();
     importer.extractors();
+    importer.stack(stack);
     let replica = importer.replica();
     importer.leftovers();
 

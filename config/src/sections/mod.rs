@@ -48,7 +48,7 @@ pub use lua::Lua;
 pub use mail::{Alternative, Encryption, Mail, Mailbox, Objects, VirtualMailbox};
 pub use metrics::Metrics;
 pub use node::Node;
-pub use quirks::Quirks;
+pub use quirks::{Quirks, is_greeting};
 pub use quota::{Quota, QuotaWarning};
 pub use relay::Relay;
 pub use replication::{Replication, ReplicationSite, ReplicationUsers};

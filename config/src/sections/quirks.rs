@@ -6,6 +6,8 @@ use crate::key::Scope;
 use crate::section::section;
 use crate::value::{ImapWorkaround, Pop3Workaround, Separator};
 
+const GREETING_BYTES_MAX: usize = 200;
+
 section! {
     /// `[quirks]`
     Quirks requires [] {
@@ -38,7 +40,18 @@ section! {
         /// its own list and that of the full nodes.
         #[key(edge = Used)]
         hidden_capabilities: Vec<String> = Vec::new(),
+        /// The text of the greeting in IMAP, POP3, ManageSieve and LMTP, for health checks that expect one, such as
+        /// "Dovecot ready.".
+        #[key(edge = Used)]
+        greeting: Option<String> = None,
     }
+}
+
+/// Whether every protocol can carry this text. A bracket at its start would begin a response code.
+pub fn is_greeting(text: &str) -> bool {
+    (1..=GREETING_BYTES_MAX).contains(&text.len())
+        && !text.starts_with('[')
+        && text.chars().all(|c| c.is_ascii_graphic() || c == ' ')
 }
 
 pub(super) fn check(quirks: &Quirks, reader: &mut Reader<'_>) {
@@ -46,6 +59,12 @@ pub(super) fn check(quirks: &Quirks, reader: &mut Reader<'_>) {
         let advice = "write a format with %u (UID), %f (file name) or %g (GUID), and optionally %v \
                       (UIDVALIDITY), such as \"%08Xu%08Xv\" or \"%v-%u\"; %m is not supported";
         reader.complain_at("quirks.pop3_uidl_format", advice);
+    }
+
+    if quirks.greeting.as_deref().is_some_and(|text| !is_greeting(text)) {
+        let advice =
+            format!("write 1 to {GREETING_BYTES_MAX} printable ASCII characters that do not start with [");
+        reader.complain_at("quirks.greeting", advice);
     }
 
     for name in &quirks.hidden_capabilities {

@@ -12,7 +12,11 @@ use ureq::unversioned::transport::{
 };
 
 #[derive(Clone, Debug)]
-pub struct TlsConfig(Arc<ClientConfig>);
+pub struct TlsConfig {
+    client: Arc<ClientConfig>,
+    /// Replaces the host of the URL.
+    server_name: Option<ServerName<'static>>,
+}
 
 /// Trusts the certificates in this PEM text, or else the system's CAs.
 pub fn tls_config(pem: Option<&[u8]>) -> TlsConfig {
@@ -23,7 +27,13 @@ pub fn tls_config(pem: Option<&[u8]>) -> TlsConfig {
 
 impl TlsConfig {
     pub fn trusting(authorities: Authorities) -> Self {
-        Self(Arc::new(authorities.client(Check::IssuerAndName).with_no_client_auth()))
+        let client = Arc::new(authorities.client(Check::IssuerAndName).with_no_client_auth());
+        Self { client, server_name: None }
+    }
+
+    /// Asks for the certificate of this name, and accepts no other. Returns `None` unless it is a host name or an address.
+    pub fn expecting(self, name: String) -> Option<Self> {
+        Some(Self { server_name: Some(name.try_into().ok()?), ..self })
     }
 }
 
@@ -37,8 +47,11 @@ impl<Tcp: Transport> Connector<Tcp> for TlsConfig {
         }
 
         let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let session = ClientConnection::new(Arc::clone(&self.0), host).map_err(io::Error::other)?;
+        let host = match &self.server_name {
+            Some(name) => name.clone(),
+            None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
+        };
+        let session = ClientConnection::new(Arc::clone(&self.client), host).map_err(io::Error::other)?;
 
         // The first write makes the handshake.
         let stream = StreamOwned::new(session, TransportAdapter::new(tcp, Arc::clone(&details.current_time)));

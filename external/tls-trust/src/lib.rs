@@ -5,6 +5,7 @@
 //! accept, so [`private`] has wider rules for a CA file that the operator names. [`pinning_client`] has another exception
 //! in their place.
 
+mod identity;
 mod private;
 mod verifier;
 
@@ -15,6 +16,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ConfigBuilder};
 
+pub use identity::{Issuer, ServerIdentity};
 use verifier::Verifier;
 
 /// What a server's certificate must prove.

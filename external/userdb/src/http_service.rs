@@ -22,7 +22,10 @@ pub(crate) struct HttpService {
 /// Trusts the CA in `tls_ca_cert_file`, or else the system's CAs.
 pub(crate) fn tls_config(settings: &mut Settings, read: ReadFile<'_>) -> Result<TlsConfig, SettingsError> {
     let pem = settings.take("tls_ca_cert_file").map(|file| read(file.as_ref())).transpose()?;
-    Ok(http_client::tls_config(pem.as_deref()))
+    let tls = http_client::tls_config(pem.as_deref());
+
+    let Some(name) = settings.take("tls_server_name") else { return Ok(tls) };
+    tls.expecting(name).ok_or_else(|| SettingsError::invalid("tls_server_name", "write a host name"))
 }
 
 impl HttpService {

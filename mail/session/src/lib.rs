@@ -209,6 +209,15 @@ pub struct Connection {
     pub mechanisms_tls: Arc<[String]>,
     /// This node's name, for greetings.
     pub host: Arc<str>,
+    /// Replaces the usual text of the greeting.
+    pub greeting: Option<Arc<str>>,
+}
+
+impl Connection {
+    /// `usual` follows the node's name.
+    fn greeting_text(&self, usual: &str) -> String {
+        self.greeting.as_deref().map_or_else(|| format!("{} {usual}", self.host), str::to_owned)
+    }
 }
 
 /// Time limits after which a session is closed.

@@ -29,6 +29,7 @@ mod reference;
 pub(crate) mod select_users;
 mod setup;
 mod shared_query;
+mod stand_ins;
 mod table;
 pub(crate) mod target;
 mod typed_time;
@@ -257,6 +258,9 @@ pub fn main() -> ExitCode {
     match words.first().and_then(|program| std::path::Path::new(program).file_name()?.to_str()) {
         Some("doveadm" | "dsync") => words.insert(1, "doveadm".into()),
         Some("dovecot-lda" | "deliver") => words.insert(1, "deliver".into()),
+        Some(program) if let Some(outcome) = stand_ins::run(program, &words[1..]) => {
+            return outcome.unwrap_or_else(exit::report).into();
+        }
         Some(_) | None => {}
     }
 

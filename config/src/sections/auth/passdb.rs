@@ -91,6 +91,8 @@ section! {
         /// ldap, oauth2, http: the PEM file of the CA that signed the server's certificate.
         /// Defaults to the system's CAs.
         tls_ca_cert_file: Option<CaFile> = None,
+        /// oauth2, http: the name that the server's certificate must have. Defaults to the host in the URL.
+        tls_server_name: Option<String> = None,
         /// pam: the file in /etc/pam.d. Defaults to "roost".
         service: Option<String> = None,
         /// oauth2: the provider's signing keys, to verify tokens without a request for each login.
@@ -114,9 +116,17 @@ impl Driver {
             Self::Static => &["password", "users"],
             Self::Pam => &["service"],
             Self::Passwd => &[],
-            Self::Http => &["url", "tls_ca_cert_file"],
+            Self::Http => &["url", "tls_ca_cert_file", "tls_server_name"],
             Self::Dict => &["default_scheme", "dovecot_file", "url"],
-            Self::Oauth2 => &["dovecot_file", "url", "jwks_url", "issuers", "audience", "tls_ca_cert_file"],
+            Self::Oauth2 => &[
+                "dovecot_file",
+                "url",
+                "jwks_url",
+                "issuers",
+                "audience",
+                "tls_ca_cert_file",
+                "tls_server_name",
+            ],
             Self::Sql => {
                 &["default_scheme", "dovecot_file", "url", "password_query", "user_query", "iterate_query"]
             }

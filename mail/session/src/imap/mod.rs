@@ -309,7 +309,7 @@ impl Imap {
     pub fn new(connection: Connection, options: Options, now: Instant, now_unix_s: i64) -> Self {
         let mut imap = Self::without_greeting(connection, options, now, now_unix_s);
         let code = Code::Capability(imap.capabilities());
-        let text = format!("{} ready", imap.connection.host);
+        let text = imap.connection.greeting_text("ready");
         imap.untagged(Status::Ok, Some(&code), &text);
         imap
     }

@@ -120,7 +120,9 @@ impl Lmtp {
     }
 
     fn greet(&mut self) {
-        self.reply(&Reply::new(220, None, format!("{} LMTP Roost ready", self.connection.host)));
+        // The node's name comes first in any case (RFC 5321 §4.2).
+        let text = self.connection.greeting.as_deref().unwrap_or("LMTP Roost ready");
+        self.reply(&Reply::new(220, None, format!("{} {text}", self.connection.host)));
     }
 
     fn reply(&mut self, reply: &Reply) {

@@ -99,7 +99,7 @@ impl ManageSieve {
     /// Creates a session and queues its greeting (RFC 5804 §1.7).
     pub fn new(now: Instant, connection: Connection, options: Options) -> Self {
         let mut session = Self::without_greeting(now, connection, options);
-        let greeting = format!("{} ManageSieve Roost ready", session.connection.host);
+        let greeting = session.connection.greeting_text("ManageSieve Roost ready");
         session.capabilities();
         session.ok(&greeting);
         session

@@ -122,7 +122,7 @@ impl Pop3 {
         let mut session = Self::without_greeting(now, connection, options);
         // The greeting has no timestamp, because APOP is not offered (RFC 1939 §7).
         let code = if session.connection.may_forward { "[XCLIENT] " } else { "" };
-        let greeting = format!("{code}{} POP3 Roost ready", session.connection.host);
+        let greeting = format!("{code}{}", session.connection.greeting_text("POP3 Roost ready"));
         session.ok(greeting);
         session
     }

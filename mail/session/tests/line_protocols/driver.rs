@@ -145,6 +145,7 @@ pub(crate) fn connection() -> Connection {
         mechanisms_plain: ["SCRAM-SHA-256".to_owned()].into(),
         mechanisms_tls: ["SCRAM-SHA-256".to_owned(), "PLAIN".to_owned()].into(),
         host: "mx.example.org".into(),
+        greeting: None,
     }
 }
 

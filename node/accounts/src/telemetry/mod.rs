@@ -5,5 +5,6 @@ pub mod audit;
 pub mod backup_metrics;
 pub mod cluster_metrics;
 pub mod deferrals;
+pub mod dovecot_syslog;
 pub mod logging;
 pub mod metrics;

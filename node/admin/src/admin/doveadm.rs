@@ -65,6 +65,17 @@ fn has_in_each_branch(query: &ParsedQuery, mailbox: bool) -> bool {
     }
 }
 
+/// doveadm's listing of all mailboxes includes the shared and the public ones.
+pub fn with_other_accounts(acl: &config::Acl, request: &ListMailboxes) -> ListMailboxes {
+    let mut patterns = request.patterns.clone();
+    if !request.subscribed && (patterns.is_empty() || patterns.iter().any(|pattern| pattern == "*")) {
+        let public = acl.namespace.iter().map(|namespace| &namespace.prefix);
+        patterns.push("*".to_owned());
+        patterns.extend(public.chain(acl.enabled.then_some(&acl.prefix)).map(|prefix| format!("{prefix}/*")));
+    }
+    ListMailboxes { patterns, subscribed: request.subscribed }
+}
+
 /// A full listing also has the levels that only contain other mailboxes.
 pub fn mailbox_rows(names: MailboxNaming, request: &ListMailboxes, listed: &[String]) -> Rows {
     let is_full = request.patterns.is_empty() && !request.subscribed;

@@ -67,7 +67,15 @@ impl AccountOperation for ListMailboxes {
             ));
         }
 
-        let shared = context.shared_mailboxes(&one, &mut self.patterns.clone(), Right::Lookup).await?;
+        let mut shared = context.shared_mailboxes(&one, &mut self.patterns.clone(), Right::Lookup).await?;
+        for pattern in self.patterns.iter().flat_map(|pattern| one.patterns_of_sharers(pattern)) {
+            match context.shared_mailboxes(&one, &mut vec![pattern], Right::Lookup).await {
+                // The sharer is no longer a user.
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                found => shared.extend(found?),
+            }
+        }
+
         let own = snapshot
             .mailboxes
             .views()

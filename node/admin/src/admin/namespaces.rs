@@ -36,6 +36,19 @@ impl OpenAccount {
         Ok(sharing.account_for(&*self.snapshot()?, &name))
     }
 
+    /// For the pattern `PREFIX/*`, a pattern for each account that this user's LIST would ask.
+    pub fn patterns_of_sharers(&self, pattern: &str) -> Vec<String> {
+        let sharing = &self.services.sharing;
+        if sharing.prefix.as_ref().is_none_or(|prefix| pattern != format!("{prefix}/*")) {
+            return Vec::new();
+        }
+
+        let sharers = self.account.sharers();
+        let users = sharers.iter().map(|user| &**user).chain(sharing.public.iter().map(String::as_str));
+        let roots = users.filter(|user| *user != self.name()).filter_map(|user| sharing.root_of(user));
+        roots.map(|root| format!("{root}/*")).collect()
+    }
+
     /// Fails for a name that this account must not have, because it would hide the mailboxes of others.
     pub fn require_own(&self, name: &MailboxName) -> Result<(), AdminError> {
         let sharing = &self.services.sharing;

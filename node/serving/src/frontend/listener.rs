@@ -63,6 +63,7 @@ pub struct ListenerContext {
     pub offers_unauthenticate: bool,
     pub hidden_capabilities: HiddenCapabilities,
     pub host: Arc<str>,
+    pub greeting: Option<Arc<str>>,
     pub connections_max: usize,
     /// Maximum unauthenticated connections per client address.
     pub unauthenticated_max: usize,
@@ -107,6 +108,7 @@ impl ListenerContext {
             offers_unauthenticate: config.auth.unauthenticate,
             hidden_capabilities: HiddenCapabilities::default().with(&config.quirks.hidden_capabilities),
             host: host.into(),
+            greeting: config.quirks.greeting.as_deref().map(Arc::from),
             connections_max: FileLimit::current().connections(config.limits.connections),
             unauthenticated_max: config.limits.connections_unauthenticated as usize,
             open: AtomicUsize::new(0),
@@ -424,6 +426,7 @@ pub fn connection(front: &ListenerContext, remote: IpAddr, tls: bool) -> Connect
         mechanisms_plain: mechanisms(false),
         mechanisms_tls: mechanisms(true),
         host: Arc::clone(&front.host),
+        greeting: front.greeting.clone(),
     }
 }
 

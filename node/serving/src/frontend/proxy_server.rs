@@ -491,6 +491,7 @@ fn connection(front: &Frontend, open: &RelayOpen) -> Connection {
         mechanisms_plain: [].into(),
         mechanisms_tls: [].into(),
         host: Arc::clone(&front.listeners.host),
+        greeting: None,
     }
 }
 

@@ -22,7 +22,7 @@ use crate::volume::startup_check::{NotMounted, UnsafeVolume};
 /// Logs to standard error. Once it is serving, it logs "ready" and sends READY=1 to systemd. SIGTERM drains
 /// and stops the node. SIGHUP reloads the configuration. Exits with 75 if it is to be started again: for
 /// `roost cluster restart`, or because the mail volume is not mounted yet.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct ServeArgs {
     /// Stop when standard input closes, which means that the parent process has exited
     #[arg(long, hide = true)]

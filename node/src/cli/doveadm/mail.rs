@@ -7,7 +7,7 @@ use super::DoveadmCall;
 use super::send::UserReplies;
 use crate::admin::acl::{AclChange, AddRights, DeleteAclEntry, GetAcl, RemoveRights, SetRights};
 use crate::admin::doveadm::{
-    ACL, Column, MAILBOX, QUOTA, Rows, acl_rows, mailbox_rows, quota_rows, removal_query,
+    ACL, Column, MAILBOX, QUOTA, Rows, acl_rows, mailbox_rows, quota_rows, removal_query, with_other_accounts,
 };
 use crate::admin::mailboxes::{
     CreateMailboxes, DeleteMailboxes, GetMailboxStatus, ListMailboxes, MailboxStatus, RenameMailbox,
@@ -85,9 +85,8 @@ impl DoveadmCall {
         match verb {
             "list" => {
                 let list = ListMailboxes { patterns: words, subscribed: subscribe };
-                self.show(self.for_users(&list)?, "flow", &[MAILBOX], |names| {
-                    mailbox_rows(self.names, &list, &names)
-                })
+                let replies = self.for_users(&with_other_accounts(&self.settings.acl, &list))?;
+                self.show(replies, "flow", &[MAILBOX], |names| mailbox_rows(self.names, &list, &names))
             }
             "status" => self.status(&StatusQuery::parse(words).operation),
             "path" => {

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use clap::Args;
 use codec::imap::MailboxNaming;
 
+use super::commands::config::reload;
 use super::commands::pw::{self, PwArgs};
 use super::exit::{Exit, print_line};
 use super::{Globals, prompt};
@@ -23,7 +24,6 @@ use crate::admin::login::{FlushAuthCache, TestLogin};
 use crate::admin::sessions::KickUser;
 use crate::frontend::protocols;
 use crate::server::load_config;
-use crate::server::reconfigure::reload::ReloadConfig;
 
 /// Run a doveadm command, for control panels and scripts that were written for Dovecot
 ///
@@ -58,7 +58,7 @@ pub(super) fn run(args: DoveadmArgs, globals: &Globals) -> Result<Exit, AdminErr
     let call = DoveadmCall::parse(args.arguments, globals.clone())?;
     match (call.command.as_str(), &call.operands[..]) {
         ("pw", []) => call.pw(),
-        ("reload", []) => call.on_site(&ReloadConfig),
+        ("reload", []) => reload::send_to(&call.globals, &mut std::io::sink()),
         ("kick", [user]) => call.on_site(&KickUser { user: user.clone() }),
         ("auth test", [user]) => call.test_login(user, prompt::password("Password: ")?),
         ("auth test", [user, password]) => call.test_login(user, password.clone()),

@@ -26,6 +26,7 @@ use crate::admin::acl::{AclChange, DeleteAclEntry, GetAcl, SetRights};
 use crate::admin::dicts::{DictKey, ListDictValues, SetDictValue, UnsetDictValue};
 use crate::admin::doveadm::{
     ACL, DICT, MAILBOX, QUOTA, acl_rows, dict_rows, mailbox_rows, quota_rows, removal_query, to_json,
+    with_other_accounts,
 };
 use crate::admin::login::LookUpUsers;
 use crate::admin::mailboxes::{CreateMailboxes, DeleteMailboxes, ListMailboxes, parse_name, parse_names};
@@ -217,7 +218,8 @@ impl Call {
             Command::MailboxList { user, mailbox_mask, subscriptions } => {
                 let list =
                     ListMailboxes { patterns: self.local_names(mailbox_mask), subscribed: subscriptions };
-                let listed = self.ask(&user, &list).await?;
+                let listed =
+                    self.ask(&user, &with_other_accounts(&self.context.running.config.acl, &list)).await?;
                 Ok(to_json(&[MAILBOX], &mailbox_rows(self.names, &list, &listed)))
             }
             Command::MailboxCreate { user, mailbox, subscriptions } => {

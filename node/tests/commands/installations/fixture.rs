@@ -19,7 +19,7 @@ pub(super) struct Installation {
     pub(super) dict_server: Option<ChildGuard>,
     pub(super) node: Node,
     pub(super) imap: SocketAddr,
-    sieve: SocketAddr,
+    pub(super) sieve: SocketAddr,
     is_2_4: bool,
 }
 

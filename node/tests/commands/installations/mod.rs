@@ -13,6 +13,7 @@ mod preparation;
 mod rehearsal;
 mod separate_directories;
 mod settings;
+mod stacks;
 
 use testkit::databases::DatabaseProcess;
 use testkit::socket::Endpoint;

@@ -108,6 +108,7 @@ pub(crate) fn connection() -> Connection {
         mechanisms_plain: Arc::new([]),
         mechanisms_tls: Arc::new(["PLAIN".to_owned(), "SCRAM-SHA-256".to_owned()]),
         host: "mx.example.org".into(),
+        greeting: None,
     }
 }
 

@@ -16,6 +16,11 @@ use crate::server::reconfigure::reload_socket;
 use crate::settings::node_file::NodeFile;
 
 pub(crate) fn send(globals: &Globals) -> Result<Exit, AdminError> {
+    send_to(globals, &mut std::io::stdout())
+}
+
+/// `output` gets the report of a full node.
+pub(crate) fn send_to(globals: &Globals, output: &mut dyn std::io::Write) -> Result<Exit, AdminError> {
     // The file must be that of the node behind the socket.
     let is_the_nodes =
         |file: &NodeFile| globals.socket.as_ref().is_none_or(|socket| *socket == file.own.node.admin_socket);
@@ -30,7 +35,7 @@ pub(crate) fn send(globals: &Globals) -> Result<Exit, AdminError> {
     let arguments = wire::for_site(&ReloadConfig);
     let arguments = if globals.json { arguments } else { wire::with_text_reply(arguments) };
     let input = CommandInput::Bytes(serde_json::to_vec(&handed).map_err(AdminError::internal)?);
-    client::send(&client::socket(globals)?, arguments, input, &mut std::io::stdout())
+    client::send(&client::socket(globals)?, arguments, input, output)
 }
 
 fn send_to_other_role(file: &NodeFile, handed: Copies, globals: &Globals) -> Result<Exit, AdminError> {

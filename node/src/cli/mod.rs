@@ -388,6 +388,9 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         Command::Auth(commands::auth::AuthCommand::Check { user }) => {
             commands::auth::check(context, &user).await
         }
+        Command::Auth(commands::auth::AuthCommand::Contact { user }) => {
+            commands::auth::contact(context, &user).await
+        }
         Command::Auth(commands::auth::AuthCommand::Lookup(args)) => {
             commands::auth::lookup(context, &args).await
         }

@@ -46,6 +46,8 @@ impl Scratch {
         config.listen = config::Listen { lmtp: lmtp.into_iter().collect(), ..default.listen };
         config.log = config::Log { format: config::LogFormat::Json, ..default.log };
 
+        // The ballast file follows from the reserve, and would only take memory.
+        config.limits.volume_reserve_percent = 0;
         config.mail.adopt = default.mail.adopt;
         config.mail.objects = default.mail.objects;
         // Dovecot expunges such mail only when a session ends.

@@ -9,6 +9,7 @@
 //! - The caller must wait for [`LoginVerdict::delay`] before it replies to the client, whatever the outcome.
 
 mod app_login;
+pub mod contact;
 mod exchange;
 mod hash_queue;
 mod kerberos;

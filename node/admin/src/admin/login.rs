@@ -94,6 +94,8 @@ pub struct LoginProspect {
     /// False if the password is empty or locked.
     pub has_password: bool,
     pub reason: Option<String>,
+    /// The positions of the passdbs that may have to check the user's password or token.
+    pub passdbs: Vec<usize>,
 }
 
 #[async_trait]
@@ -103,9 +105,10 @@ impl SiteOperation for CheckLogin {
     const OPERANDS: &[&str] = &["user"];
 
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
-        let prospect =
-            context.running.services.auth.prospect(&self.user).await.map_err(AdminError::try_again)?;
+        let auth = &context.running.services.auth;
+        let prospect = auth.prospect(&self.user).await.map_err(AdminError::try_again)?;
         Ok(LoginProspect {
+            passdbs: auth.passdbs_of(&self.user).await.map_err(AdminError::try_again)?,
             may_log_in: prospect == Prospect::Possible,
             has_password: prospect != Prospect::NoPassword,
             reason: match prospect {
@@ -114,6 +117,38 @@ impl SiteOperation for CheckLogin {
                 Prospect::Refused(why) => Some(why),
             },
         })
+    }
+}
+
+/// Sends each passdb the login of a made-up user in this user's domain.
+#[derive(Serialize)]
+pub struct ContactPassdbs {
+    pub user: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct ContactedPassdbs {
+    pub failures: Vec<FailingPassdb>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct FailingPassdb {
+    /// As in [`LoginProspect::passdbs`]. `None` for a passdb of master users.
+    pub passdb: Option<usize>,
+    pub why: String,
+}
+
+#[async_trait]
+impl SiteOperation for ContactPassdbs {
+    type Reply = ContactedPassdbs;
+    const COMMAND: &str = "auth contact";
+    const OPERANDS: &[&str] = &["user"];
+
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        let auth = &context.running.services.auth;
+        let failures = auth.contact_passdbs(&self.user).await.map_err(AdminError::try_again)?;
+        let failures = failures.into_iter().map(|one| FailingPassdb { passdb: one.passdb, why: one.why });
+        Ok(ContactedPassdbs { failures: failures.collect() })
     }
 }
 

@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 use super::lock;
 use crate::admin::AdminError;
 use crate::admin::login::{
-    AcceptedLogin, CacheFlushed, CheckLogin, FlushAuthCache, FoundUsers, LoginProspect, LookUpUsers,
-    TestLogin,
+    AcceptedLogin, CacheFlushed, CheckLogin, ContactPassdbs, ContactedPassdbs, FlushAuthCache, FoundUsers,
+    LoginProspect, LookUpUsers, TestLogin,
 };
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
@@ -18,6 +18,12 @@ pub(crate) enum AuthCommand {
     /// Say what the passdbs know of a user's logins, without the password
     #[command(hide = true)]
     Check {
+        #[arg(value_name = "USER")]
+        user: String,
+    },
+    /// Send each passdb the login of a made-up user in this user's domain, and print the errors
+    #[command(hide = true)]
+    Contact {
         #[arg(value_name = "USER")]
         user: String,
     },
@@ -57,6 +63,11 @@ pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Adm
 pub(crate) async fn check(context: &Context, user: &str) -> Result<Exit, AdminError> {
     let text = |prospect: &LoginProspect| format!("{}\n", prospect.reason.as_deref().unwrap_or("may log in"));
     context.on_site(CheckLogin { user: user.to_owned() }, text).await
+}
+
+pub(crate) async fn contact(context: &Context, user: &str) -> Result<Exit, AdminError> {
+    let text = |reply: &ContactedPassdbs| reply.failures.iter().map(|one| format!("{}\n", one.why)).collect();
+    context.on_site(ContactPassdbs { user: user.to_owned() }, text).await
 }
 
 pub(crate) async fn lookup(context: &Context, args: &LookupArgs) -> Result<Exit, AdminError> {

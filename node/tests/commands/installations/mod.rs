@@ -11,6 +11,7 @@ mod office;
 mod post_login;
 mod preparation;
 mod rehearsal;
+mod rehearsal_verdicts;
 mod separate_directories;
 mod settings;
 mod stacks;

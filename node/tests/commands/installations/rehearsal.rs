@@ -55,7 +55,7 @@ fn planted_differences_are_named_and_the_stores_stay_as_they_were() {
 }
 
 /// Rehearses while mail arrives, then switches. Returns the rehearsal's output, whose verdict must have been right.
-fn predict(mut site: Installation, users: &[&str]) -> CliOutput {
+pub(super) fn predict(mut site: Installation, users: &[&str]) -> CliOutput {
     assert!(site.deliver(ADA, "first").starts_with("250"));
     let rehearsed = site.rehearse_while_mail_arrives(users);
     let status = |site: &Installation| {

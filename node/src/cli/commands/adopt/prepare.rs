@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use auth::{Authenticator, UserRecord};
-use config::Config;
+use config::{Config, Driver};
 use model::user::account_id;
 use nfs_compat::{DiskFs, Fs, IdentityFs};
 use rpc::admin::Progress;
@@ -67,7 +67,7 @@ pub(crate) fn run(args: &AdoptArgs, globals: &Globals) -> Result<Exit, AdminErro
         become_node(&config).map_err(|error| AdminError::new(ErrorKind::Config, format!("{error:#}")))?;
 
     let runtime = tokio::runtime::Runtime::new()?;
-    let users = if args.all {
+    let users: Vec<String> = if args.all {
         let listed = runtime.block_on(auth.users()).map_err(AdminError::try_again)?;
         listed.into_iter().map(|listed| listed.user.to_string()).collect()
     } else {
@@ -100,7 +100,41 @@ pub(crate) fn run(args: &AdoptArgs, globals: &Globals) -> Result<Exit, AdminErro
     }
 
     preparation.display.clear();
-    summarize(&preparation.totals, globals)
+    summarize(&preparation.totals, globals)?;
+
+    if preparation.totals.prepared_users > 0 {
+        return Ok(Exit::Ok);
+    }
+    let why = if users.is_empty() {
+        why_unlisted(&config)
+    } else {
+        "no selected user has a Maildir, mdbox or sdbox that Roost does not serve yet, and mbox cannot be read ahead".to_owned()
+    };
+    Err(AdminError::new(ErrorKind::NoUser, format!("there was nothing to prepare: {why}")))
+}
+
+fn why_unlisted(config: &Config) -> String {
+    let auth = &config.auth;
+    let userdbs = if auth.userdb.is_empty() { &auth.passdb } else { &auth.userdb };
+    let mut causes = Vec::new();
+    for entry in userdbs.iter().filter(|entry| entry.master != Some(true) && entry.deny != Some(true)) {
+        let cause = match entry.driver {
+            Driver::PasswdFile => "has no users",
+            Driver::Static | Driver::Http | Driver::Oauth2 => "has no list of users",
+            Driver::Sql => "needs an iterate_query that returns users",
+            Driver::Ldap => "needs an iterate_filter and iterate_attrs that find users",
+            Driver::Dict => "needs a socket, and an iterate_prefix with users below it",
+            Driver::Lua => "needs a function auth_userdb_iterate that returns users",
+            Driver::Pam | Driver::Passwd => {
+                "lists only users in /etc/passwd with a shell and a home, and only with mail.owner = \"userdb\""
+            }
+        };
+        causes.push(format!("the {} database {cause}", entry.driver.name()));
+    }
+    format!(
+        "the users cannot be listed, because {}. Name each with --user, or leave this step out",
+        causes.join(", and ")
+    )
 }
 
 /// Reads the files that only root may read, and then drops root.
@@ -119,7 +153,7 @@ fn become_node(config: &Config) -> Result<(Authenticator, StorageOptions)> {
     Ok((databases::open_for_lookups(config, &keys)?, storage))
 }
 
-fn summarize(totals: &Totals, globals: &Globals) -> Result<Exit, AdminError> {
+fn summarize(totals: &Totals, globals: &Globals) -> Result<(), AdminError> {
     let Totals { prepared_users, skipped_users, failed_users, messages, read_messages, .. } = *totals;
     if globals.json {
         print_line(format_args!("{:#}", serde_json::json!(totals)));
@@ -133,10 +167,7 @@ fn summarize(totals: &Totals, globals: &Globals) -> Result<Exit, AdminError> {
     if failed_users > 0 {
         return Err(AdminError::try_again(format!("{failed_users} users are not fully prepared")));
     }
-    if prepared_users == 0 {
-        return Err(AdminError::new(ErrorKind::NoUser, "there was nothing to prepare"));
-    }
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 impl Preparation<'_> {

@@ -74,6 +74,10 @@ impl Views<'_> {
 
         let mut lines = Vec::from_iter(listed("folders that Roost would not show", missing));
         lines.extend(listed("folders that only Roost would show", added));
+        // Dovecot has no status for the INBOX of a user without a store.
+        if first.is_empty() && last.is_empty() && self.roost.has_mail() {
+            lines.push("the account is empty, and would have mail".to_owned());
+        }
         for name in lasting() {
             let folders = first.get(name).zip(last.get(name)).zip(then.get(name));
             lines.extend(folders.and_then(|((first, last), then)| {

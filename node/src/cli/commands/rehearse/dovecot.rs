@@ -56,11 +56,15 @@ impl Dovecot {
 
     /// Fails unless overlays can be mounted on these paths.
     pub(super) fn check_overlays(&self, paths: &[PathBuf]) -> Result<(), AdminError> {
-        let output = self.overlays(paths.to_vec()).command("true".as_ref())?.output()?;
+        let overlays = Overlays { elsewhere: Elsewhere::Read, ..self.overlays(paths.to_vec()) };
+        let output = overlays.command("true".as_ref())?.output()?;
         if output.status.success() {
             return Ok(());
         }
-        let why = format!("{}; a rehearsal needs root, with the right to mount", view::reason(&output));
+        let why = format!(
+            "{}; a rehearsal needs root, with the right to mount. For containers, see \"Rehearsal\" in docs/migrate/switching.md",
+            view::reason(&output)
+        );
         Err(AdminError::new(ErrorKind::NotPermitted, why))
     }
 
@@ -98,11 +102,25 @@ impl Dovecot {
 
     /// `common` are the paths of the mail that users share.
     pub(super) fn account(&self, user: &DovecotUser, common: &[PathBuf]) -> io::Result<AccountView> {
+        AccountView::read(&|command, operands| self.ask(user, common, command, operands))
+    }
+
+    /// Dovecot lists each name with a dot in a Maildir, even that of a file such as `.dovecot.sieve`.
+    pub(super) fn opens(&self, user: &DovecotUser, common: &[PathBuf], folder: &str) -> io::Result<bool> {
+        let status = self.ask(user, common, ["mailbox", "status"], &["--", "messages", folder])?;
+        Ok(view::rows(&status).is_ok_and(|rows| !rows.is_empty()))
+    }
+
+    fn ask(
+        &self,
+        user: &DovecotUser,
+        common: &[PathBuf],
+        command: [&str; 2],
+        operands: &[&str],
+    ) -> io::Result<Output> {
         let overlays = self.overlays([&user.paths, common].concat());
-        AccountView::read(&|command, operands| {
-            let arguments = [&["-f", "json"][..], &command, &["-u", &user.name], operands].concat();
-            self.finish(overlays.command(&self.program)?, &arguments)
-        })
+        let arguments = [&["-f", "json"][..], &command, &["-u", &user.name], operands].concat();
+        self.finish(overlays.command(&self.program)?, &arguments)
     }
 
     /// Whether the passdbs certainly keep this user out.

@@ -25,7 +25,7 @@ use stage::{Stage, Verdict};
 
 /// How many users are compared if none is named.
 const SAMPLE_USERS: usize = 20;
-/// The users of one node. This bounds the memory that its overlays take.
+/// The most users of one node.
 const BATCH_USERS: usize = 20;
 
 /// Compare what Dovecot serves with what Roost would, before a switch

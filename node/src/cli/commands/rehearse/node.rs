@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use super::overlay::{Elsewhere, Overlays};
 use super::view::{self, AccountView};
-use crate::admin::login::{CheckLogin, FoundUsers, LoginProspect, LookUpUsers};
+use crate::admin::login::{
+    CheckLogin, ContactPassdbs, ContactedPassdbs, FailingPassdb, FoundUsers, LoginProspect, LookUpUsers,
+};
 use crate::admin::{AdminError, ErrorKind, wire};
 use crate::cli::child_node::{self, ChildNode};
 use crate::cli::client::{self, CommandInput};
@@ -18,6 +20,8 @@ use crate::server::rehearsal::Scratch;
 
 const START_WAIT: Duration = Duration::from_secs(60);
 const DELIVERY_WAIT: Duration = Duration::from_secs(120);
+/// The adoption of mbox copies all mail to the overlays.
+const OVERLAY_BYTES_MAX: u64 = 16 << 20;
 const MESSAGE: &str =
     "From: <>\r\nAuto-Submitted: auto-generated\r\nSubject: Rehearsal\r\n\r\nThis is not stored.\r\n";
 
@@ -26,6 +30,8 @@ pub(super) struct RehearsalNode {
     child: ChildNode,
     config_file: PathBuf,
     scratch: Scratch,
+    /// The size of its files before the first user.
+    own_bytes: u64,
 }
 
 pub(super) struct RoostUser {
@@ -59,10 +65,12 @@ impl RehearsalNode {
 
         let log = child_node::create_log(&scratch.path().join("log"))?;
         let child = ChildNode::start(roost, config_file, &Audience::Rehearsal(scratch.clone()), log)?;
-        let mut node = Self { child, config_file: config_file.to_owned(), scratch: scratch.clone() };
+        let mut node =
+            Self { child, config_file: config_file.to_owned(), scratch: scratch.clone(), own_bytes: 0 };
 
         let mut status = node.doveadm(&["service", "status"])?;
         if node.child.wait_until(START_WAIT, || Ok(status.output()?.status.success()))? {
+            node.own_bytes = node.memory_bytes().unwrap_or(0);
             return Ok(Ok(node));
         }
         Ok(Err(node.log().pop().map_or_else(|| "it gives no reason".to_owned(), |line| line.message)))
@@ -93,6 +101,23 @@ impl RehearsalNode {
 
     pub(super) fn login(&self, user: &str) -> Result<LoginProspect, AdminError> {
         client::ask(&self.scratch.admin_socket(), wire::for_site(&CheckLogin { user: user.to_owned() }))
+    }
+
+    pub(super) fn failing_passdbs(&self, like: &str) -> Result<Vec<FailingPassdb>, AdminError> {
+        let contact = wire::for_site(&ContactPassdbs { user: like.to_owned() });
+        client::ask::<ContactedPassdbs>(&self.scratch.admin_socket(), contact).map(|reply| reply.failures)
+    }
+
+    /// Whether the overlays hold too much to take another user. So they do if that cannot be measured.
+    pub(super) fn is_full(&self) -> bool {
+        self.memory_bytes().is_none_or(|bytes| bytes > self.own_bytes + OVERLAY_BYTES_MAX)
+    }
+
+    /// `None` in a container that may not look into other users' processes.
+    fn memory_bytes(&self) -> Option<u64> {
+        let memory = format!("/proc/{}/root{}", self.child.pid(), self.scratch.memory().display());
+        let usage = rustix::fs::statvfs(memory).ok()?;
+        Some((usage.f_blocks - usage.f_bfree) * usage.f_frsize)
     }
 
     pub(super) fn account(&self, user: &str) -> io::Result<AccountView> {

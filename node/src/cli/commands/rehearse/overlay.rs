@@ -18,6 +18,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::{setfsgid, setfsuid};
 use serde::{Deserialize, Serialize};
 
@@ -83,8 +84,7 @@ impl Overlays {
         if self.elsewhere == Elsewhere::Read {
             // A mount that another one hides cannot be reached, neither here nor by the program.
             for path in mounts.iter().filter(|path| path.exists()) {
-                let changed = change_mount(path, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY);
-                changed.or_else(|error| if error == nix::Error::EINVAL { Ok(()) } else { Err(error) })?;
+                make_read_only(path).with_context(|| format!("cannot make {} read-only", path.display()))?;
             }
         }
 
@@ -170,8 +170,9 @@ impl Original {
                 Some(&*format!("{options}{more}")),
             )
         };
-        // With these options, a rename copies nothing.
-        let mounted = with(",redirect_dir=on,metacopy=on").or_else(|_| with(""));
+        // With the first options, a rename copies nothing. A user namespace may not use them, and needs the second.
+        let mounted =
+            with(",redirect_dir=on,metacopy=on").or_else(|_| with(",userxattr")).or_else(|_| with(""));
         setfsuid(user);
         setfsgid(group);
         Ok(mounted?)
@@ -183,6 +184,20 @@ pub(crate) fn main(arguments: &[OsString]) -> Result<Infallible> {
     let [overlays, program, rest @ ..] = arguments else { anyhow::bail!("only `roost rehearse` runs this") };
     serde_json::from_slice::<Overlays>(overlays.as_encoded_bytes())?.enter()?;
     Err(Command::new(program).args(rest).exec()).with_context(|| format!("cannot run {}", program.display()))
+}
+
+/// Keeps the mount's restrictions, which a user namespace may not lift.
+fn make_read_only(path: &Path) -> nix::Result<()> {
+    let present = statvfs(path).map_or(FsFlags::empty(), |mounted| mounted.flags());
+    let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+    flags.set(MsFlags::MS_NOSUID, present.contains(FsFlags::ST_NOSUID));
+    flags.set(MsFlags::MS_NODEV, present.contains(FsFlags::ST_NODEV));
+    flags.set(MsFlags::MS_NOEXEC, present.contains(FsFlags::ST_NOEXEC));
+
+    match change_mount(path, flags) {
+        Err(nix::Error::EINVAL) => Ok(()),
+        changed => changed,
+    }
 }
 
 fn change_mount(path: &Path, flags: MsFlags) -> nix::Result<()> {

@@ -1,6 +1,6 @@
 //! Takes a batch of users through one node: a login, a look at the account, and a delivery.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,8 +11,9 @@ use store::paths::Home;
 
 use super::compare::Views;
 use super::dovecot::{Dovecot, DovecotUser};
-use super::node::{Delivery, RehearsalNode};
+use super::node::{Delivery, RehearsalNode, RoostUser};
 use super::view::{self, AccountView};
+use crate::admin::login::FailingPassdb;
 use crate::admin::{AdminError, ErrorKind};
 use crate::frontend::protocols;
 use crate::server::rehearsal::Scratch;
@@ -33,6 +34,8 @@ pub(super) struct Stage {
     common: Vec<PathBuf>,
     /// A difference for each of Dovecot's protocols that has no listener.
     unserved: Vec<String>,
+    /// `None` until the first node has contacted the passdbs.
+    failing_passdbs: Option<Vec<FailingPassdb>>,
     pub(super) warnings: BTreeSet<String>,
 }
 
@@ -48,7 +51,7 @@ pub(super) enum Verdict {
 /// What is known of a user after the node has ended.
 enum Trial {
     Decided(Verdict),
-    Opened { faults: Vec<String>, home: PathBuf, view: Box<AccountView> },
+    Opened { faults: Vec<String>, user: RoostUser, view: Box<AccountView> },
 }
 
 impl Stage {
@@ -66,8 +69,16 @@ impl Stage {
 
         let config_file = std::path::absolute(config_file)?;
         let unserved = unserved_protocols(&config.listen, &dovecot.protocols()?);
-        let stage =
-            Self { config, config_file, scratch, dovecot, common, unserved, warnings: BTreeSet::new() };
+        let stage = Self {
+            config,
+            config_file,
+            scratch,
+            dovecot,
+            common,
+            unserved,
+            failing_passdbs: None,
+            warnings: BTreeSet::new(),
+        };
         stage.dovecot.check_overlays(&stage.common)?;
         Ok(stage)
     }
@@ -124,27 +135,55 @@ impl Stage {
 
         // An overlay keeps what it has read, so each batch gets a new node.
         let homes: Vec<PathBuf> = known.iter().flatten().flat_map(|(user, _)| user.paths.clone()).collect();
-        let node = match self.start(&homes)? {
-            Ok(node) => node,
-            Err(why) => {
-                return Ok(names
-                    .iter()
-                    .map(|_| Verdict::Compared(vec![format!("Roost would not start: {why}")]))
-                    .collect());
-            }
-        };
-        let trials = names.iter().zip(&known).map(|(name, known)| self.try_user(&node, name, known.as_ref()));
-        let trials = trials.collect::<Result<Vec<_>, _>>()?;
-        drop(node);
+        let mut trials = Vec::new();
+        while trials.len() < names.len() {
+            let node = match self.start(&homes)? {
+                Ok(node) => node,
+                Err(why) => {
+                    let fault = format!("Roost would not start: {why}");
+                    trials
+                        .resize_with(names.len(), || Trial::Decided(Verdict::Compared(vec![fault.clone()])));
+                    break;
+                }
+            };
 
-        trials.into_iter().zip(known).map(|(trial, known)| self.conclude(trial, known, began)).collect()
+            let mut first_views = BTreeMap::new();
+            for (name, known) in names.iter().zip(&known).skip(trials.len()) {
+                self.contact_passdbs(&node, name)?;
+                trials.push(self.try_user(&node, name, known.as_ref(), &mut first_views)?);
+                if node.is_full() {
+                    break;
+                }
+            }
+        }
+
+        let batch: Vec<&DovecotUser> = known.iter().flatten().map(|(user, _)| user).collect();
+        trials
+            .into_iter()
+            .zip(&known)
+            .map(|(trial, known)| self.conclude(trial, known.as_ref(), &batch, began))
+            .collect()
     }
 
+    /// Does it once, because a passdb logs the attempt as a failed login.
+    fn contact_passdbs(&mut self, node: &RehearsalNode, like: &str) -> Result<(), AdminError> {
+        if self.failing_passdbs.is_none() {
+            let failing = node.failing_passdbs(like)?;
+            for FailingPassdb { why, .. } in &failing {
+                self.warnings.insert(format!("a passdb fails on the login of a made-up user: {why}"));
+            }
+            self.failing_passdbs = Some(failing);
+        }
+        Ok(())
+    }
+
+    /// `first_views` has each account as it was before this node's delivery, for the account's further names.
     fn try_user(
         &self,
         node: &RehearsalNode,
         name: &str,
         known: Option<&(DovecotUser, AccountView)>,
+        first_views: &mut BTreeMap<String, AccountView>,
     ) -> Result<Trial, AdminError> {
         let only = |difference: String| Ok(Trial::Decided(Verdict::Compared(vec![difference])));
         let found = node.user(name);
@@ -172,7 +211,11 @@ impl Stage {
 
         let mut faults = self.unserved.clone();
         faults.extend(self.login_fault(node, name)?);
-        let mut view = node.account(name)?;
+        let mut view = match first_views.get(&user.name) {
+            Some(view) => view.clone(),
+            None => node.account(name)?,
+        };
+        first_views.insert(user.name.clone(), view.clone());
         if view.folders.is_none() {
             faults.extend(view.gaps.iter().map(|(_, why)| format!("the account would not open: {why}")));
         } else {
@@ -181,7 +224,7 @@ impl Stage {
             faults.extend(adoption_faults(node, &user.name));
             faults.extend(self.delivery_fault(node, name)?);
         }
-        Ok(Trial::Opened { faults, home: user.home, view: Box::new(view) })
+        Ok(Trial::Opened { faults, user, view: Box::new(view) })
     }
 
     fn login_fault(&self, node: &RehearsalNode, name: &str) -> Result<Option<String>, AdminError> {
@@ -200,7 +243,13 @@ impl Stage {
         }
 
         Ok(match node.login(name) {
-            Ok(prospect) if prospect.may_log_in || !prospect.has_password => None,
+            Ok(prospect) if !prospect.has_password => None,
+            Ok(prospect) if prospect.may_log_in => {
+                let is_needed =
+                    |one: &&FailingPassdb| one.passdb.is_some_and(|at| prospect.passdbs.contains(&at));
+                let failing = self.failing_passdbs.iter().flatten().find(is_needed);
+                failing.map(|failing| format!("logins would fail: {}", failing.why))
+            }
             Ok(_) if self.dovecot.refuses_login(name)? => None,
             Ok(prospect) => Some(format!("logins would be refused: {}", prospect.reason.unwrap_or_default())),
             Err(error) => Some(format!("logins would fail: {}", error.message)),
@@ -267,11 +316,12 @@ impl Stage {
     fn conclude(
         &mut self,
         trial: Trial,
-        known: Option<(DovecotUser, AccountView)>,
+        known: Option<&(DovecotUser, AccountView)>,
+        batch: &[&DovecotUser],
         began: i64,
     ) -> Result<Verdict, AdminError> {
-        let (mut lines, home, roost, (user, before)) = match (trial, known) {
-            (Trial::Opened { faults, home, view }, Some(known)) => (faults, home, view, known),
+        let (mut lines, served, roost, (user, before)) = match (trial, known) {
+            (Trial::Opened { faults, user, view }, Some(known)) => (faults, user, view, known),
             (Trial::Opened { faults, .. }, None) => return Ok(Verdict::Compared(faults)),
             (Trial::Decided(verdict), _) => return Ok(verdict),
         };
@@ -279,19 +329,54 @@ impl Stage {
             self.warnings.insert(format!("{part} were not compared: {why}"));
         }
 
-        let views = |after| Views { before: &before, roost: &roost, after, began };
-        if roost.folders.is_some() && !views(&before).differences(&self.config).is_empty() {
-            let after = self.dovecot.account(&user, &self.common)?;
-            lines.extend(
-                Views { before: &before, roost: &roost, after: &after, began }.differences(&self.config),
-            );
+        let differences = |after| Views { before, roost: &roost, after, began }.differences(&self.config);
+        if roost.folders.is_some() && !differences(before).is_empty() {
+            if !before.has_mail()
+                && (roost.has_mail() || served.name != user.name)
+                && let Some(owner) = self.owner_of_alias(user, &served.name, batch)?
+            {
+                self.warnings
+                    .insert(format!("{} has the home of {owner}, and would show that account", user.name));
+                return Ok(Verdict::Compared(lines));
+            }
+
+            let after = self.second_view(user, &roost)?;
+            lines.extend(differences(&after));
         }
 
         // Users cannot see their home, but it explains the rest.
-        if let Some(old) = user.home.filter(|old| *old != home && !lines.is_empty()) {
+        let home = served.home;
+        if let Some(old) = user.home.as_ref().filter(|old| **old != home && !lines.is_empty()) {
             lines.insert(0, format!("the home is {}, and would be {}", old.display(), home.display()));
         }
         Ok(Verdict::Compared(lines))
+    }
+
+    /// The user whose home Dovecot gives to `alias` too, but with another store. docker-mailserver has such a line for
+    /// each alias, so that the user's quota applies. `served` is Roost's name for the account.
+    fn owner_of_alias(
+        &self,
+        alias: &DovecotUser,
+        served: &str,
+        batch: &[&DovecotUser],
+    ) -> Result<Option<String>, AdminError> {
+        let served = self.dovecot.user(served)?;
+        let is_owner = |user: &&DovecotUser| {
+            alias.home.is_some() && user.home == alias.home && user.paths != alias.paths
+        };
+        Ok(served.iter().chain(batch.iter().copied()).find(is_owner).map(|user| user.name.clone()))
+    }
+
+    /// Dovecot's view, without the names that Roost lacks and Dovecot cannot open either.
+    fn second_view(&self, user: &DovecotUser, roost: &AccountView) -> std::io::Result<AccountView> {
+        let mut view = self.dovecot.account(user, &self.common)?;
+        for name in &view.listed - &roost.listed {
+            let has_status = view.folders.as_ref().is_some_and(|folders| folders.contains_key(&name));
+            if !has_status && !self.dovecot.opens(user, &self.common, &name)? {
+                view.listed.remove(&name);
+            }
+        }
+        Ok(view)
     }
 }
 

@@ -11,7 +11,7 @@ pub(super) type Row = BTreeMap<String, String>;
 
 /// An account as its clients see it. Names are written with that server's separator. A part is `None` if the server does
 /// not tell.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct AccountView {
     pub(super) folders: Option<BTreeMap<String, Folder>>,
     /// Also has the folders that are created when they are first opened, and the levels above folders.

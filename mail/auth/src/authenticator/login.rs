@@ -9,6 +9,7 @@ use std::time::Instant;
 use futures::future::BoxFuture;
 use model::user::UserName;
 
+use super::users::PassdbCursor;
 use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits, record};
 use crate::mechanism::{Mechanism, Password};
 use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable, refusal};
@@ -170,16 +171,17 @@ impl Authenticator {
         password: &Password,
         facts: &LoginContext,
     ) -> Result<LoginOutcome, Unavailable> {
-        let mut next = Some(0);
+        let mut next = Some(PassdbCursor::default());
         let mut failure = Ok(LoginOutcome::BadCredentials);
         while let Some(start) = next {
+            let is_first = start.is_at_start();
             let query = lookup.clone();
             let (found, after) = self.resolve(move |users| Ok(users.credentials(&query, start))).await?;
             next = after;
 
             match found.map(|entry| entry.filter(|entry| admits(entry, facts))) {
                 // The wrong password has already cost a hash, as an unknown user does.
-                Ok(None) if start > 0 => {}
+                Ok(None) if !is_first => {}
                 Ok(entry) => {
                     let is_right = self.verify(entry.as_ref(), password.clone()).await?;
                     if is_right && let Some(entry) = entry {
@@ -200,7 +202,7 @@ impl Authenticator {
 
     pub(super) async fn credentials(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
         let lookup = lookup.clone();
-        self.resolve(move |users| users.credentials(&lookup, 0).0).await
+        self.resolve(move |users| users.credentials(&lookup, PassdbCursor::default()).0).await
     }
 
     /// A user who is unknown or may not log in is checked against the decoy, so that the login still costs a hash.

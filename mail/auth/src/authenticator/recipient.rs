@@ -49,8 +49,14 @@ impl UserResolver {
             }
         }
 
-        let is_certain = self.userdbs.iter().all(|userdb| userdb.driver.knows_all_recipients());
-        if is_certain { Ok(None) } else { Err(Unavailable::recipient_uncertain()) }
+        for userdb in &self.userdbs {
+            for lookup in &lookups {
+                if !userdb.driver.rules_out(lookup)? {
+                    return Err(Unavailable::recipient_uncertain());
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Whether an address with a detail may be the name of a user.

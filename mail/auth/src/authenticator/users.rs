@@ -11,11 +11,27 @@ use nfs_compat::Fs;
 use super::{OpenSource, Options, PassdbOptions, StartError};
 use crate::passdb::{
     AccountStorage, Database, DatabaseRules, ExternalDatabase, ListedUser, Lookup, Passdb, PassdbEntry,
-    PasswdFile, PasswdFiles, StaticPassdb, StaticUserdb, Unavailable, UserRange, check_populated, refusal,
+    PasswdFile, PasswdFiles, StaticPassdb, StaticUserdb, Unavailable, UserRange, check_populated,
+    only_renames, refusal,
 };
 
 /// How many `user=` fields are followed for one name.
 const ALIASES_MAX: usize = 8;
+
+/// How far a login has come in the passdbs.
+#[derive(Clone, Default)]
+pub(super) struct PassdbCursor {
+    /// The next passdb to ask.
+    index: usize,
+    /// The name that an earlier passdb has given the user.
+    name: Option<UserName>,
+}
+
+impl PassdbCursor {
+    pub(super) fn is_at_start(&self) -> bool {
+        self.index == 0
+    }
+}
 
 pub(super) struct UserResolver {
     pub(super) passdbs: Vec<Database>,
@@ -87,31 +103,33 @@ impl UserResolver {
     }
 
     /// Returns the first entry that a login can be checked against, and the place to go on from if that fails.
-    /// `start` is such a place, or 0.
     pub(super) fn credentials(
         &self,
         lookup: &Lookup,
-        start: usize,
-    ) -> (Result<Option<PassdbEntry>, Unavailable>, Option<usize>) {
+        start: PassdbCursor,
+    ) -> (Result<Option<PassdbEntry>, Unavailable>, Option<PassdbCursor>) {
         let databases = self.passdbs_for(lookup);
-        for (index, database) in databases
-            .iter()
-            .enumerate()
-            .skip(start)
-            .filter(|(_, database)| database.handles(lookup.mechanism))
-        {
-            match database.query(lookup) {
+        let mut name = start.name;
+        let mut renaming = None;
+        for (index, database) in databases.iter().enumerate().skip(start.index) {
+            if !database.handles(lookup.mechanism) {
+                continue;
+            }
+
+            let continues = database.rules.continue_on_failure && index + 1 < databases.len();
+            match database.query(&lookup.about(name.as_ref().unwrap_or(&lookup.user))) {
                 Ok(None | Some(PassdbEntry { is_implied: true, .. })) => {}
-                found => {
-                    return (
-                        found,
-                        Some(index + 1)
-                            .filter(|next| database.rules.continue_on_failure && *next < databases.len()),
-                    );
+                Ok(Some(entry)) if continues && only_renames(&entry) => {
+                    name.clone_from(&entry.alias_of);
+                    renaming = Some(entry);
                 }
+                found => return (found, continues.then_some(PassdbCursor { index: index + 1, name })),
             }
         }
-        (check_populated(databases).map(|()| None), None)
+
+        // Without a password, PAM finds nobody. A Kerberos login still needs the new name.
+        let renaming = renaming.filter(|_| lookup.password().is_empty());
+        (check_populated(databases).map(|()| renaming), None)
     }
 
     fn passdbs_for(&self, lookup: &Lookup) -> &[Database] {
@@ -135,7 +153,7 @@ impl UserResolver {
 
         let mut own = login.about(user).without_password();
         own.login_user = None;
-        Ok(match self.credentials(&own, 0).0? {
+        Ok(match self.credentials(&own, PassdbCursor::default()).0? {
             Some(entry) => entry.nologin || refusal(&entry).is_some(),
             None => self.passdbs.iter().all(|passdb| passdb.driver.finds_all_users()),
         })

@@ -51,6 +51,11 @@ pub trait UserSource: Send + Sync {
         !self.needs_password()
     }
 
+    /// See [`Passdb::seems_to_lack`].
+    fn seems_to_lack(&self, _user: &UserName) -> Result<bool, Unavailable> {
+        Ok(false)
+    }
+
     /// See [`Passdb::can_veto`].
     fn can_veto(&self) -> bool {
         false
@@ -298,6 +303,10 @@ impl Passdb for ExternalDatabase {
 
     fn finds_all_users(&self) -> bool {
         self.source.finds_all_users()
+    }
+
+    fn seems_to_lack(&self, user: &UserName) -> Result<bool, Unavailable> {
+        self.source.seems_to_lack(user)
     }
 
     fn can_veto(&self) -> bool {

@@ -219,6 +219,15 @@ pub(crate) fn refusal(entry: &PassdbEntry) -> Option<String> {
         .or_else(|| check_restrictions(entry, std::iter::empty()).err())
 }
 
+/// Whether an entry does nothing but name the user whose password the next passdb checks. One with a restriction does
+/// not count, because the next passdb's entry would lack it.
+pub(crate) fn only_renames(entry: &PassdbEntry) -> bool {
+    const SKIP: &str = "noauthenticate";
+    let checks_no_password = entry.refusal.as_deref() == Some(NO_PASSWORD) || entry.extra.contains_key(SKIP);
+    let is_restricted = entry.extra.keys().any(|key| key != SKIP && is_restriction(key));
+    entry.alias_of.is_some() && checks_no_password && !is_restricted
+}
+
 /// Sets the entry's password from its stored text, or records that it is empty or locked.
 pub(super) fn set_password(
     entry: &mut PassdbEntry,

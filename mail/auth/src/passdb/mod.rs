@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 pub(crate) use external::ExternalDatabase;
 pub use external::{ExternalDriver, ExternalOptions, SecretText, UserFields, UserRow, UserSource};
-pub(crate) use fields::{NO_PASSWORD, refusal};
+pub(crate) use fields::{NO_PASSWORD, only_renames, refusal};
 pub use fields::{autoexpunge_mailbox, decode_text, has_unenforced_restriction, is_known_field};
 pub use files::check_readable as check_passwd_file;
 pub use fixed::{StaticPassdb, StaticPassdbOptions};
@@ -259,9 +259,14 @@ pub trait Passdb: Send + Sync {
         false
     }
 
-    /// False if this userdb serves users whom it cannot find as recipients.
-    fn knows_all_recipients(&self) -> bool {
-        true
+    /// For a passdb that cannot find all its users: whether it has another sign that a name is none of them.
+    fn seems_to_lack(&self, _user: &UserName) -> Result<bool, Unavailable> {
+        Ok(false)
+    }
+
+    /// For a recipient whom this userdb has not found: false if the name may be a user all the same.
+    fn rules_out(&self, _recipient: &Lookup) -> Result<bool, Unavailable> {
+        Ok(true)
     }
 
     /// Whether the database shows that `other` reaches the same entry as the name of a login.

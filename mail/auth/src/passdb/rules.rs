@@ -78,6 +78,18 @@ impl Database {
         self.formatted(format, lookup).map_or(Ok(false), |formatted| self.driver.refresh(&formatted))
     }
 
+    /// See [`Passdb::seems_to_lack`].
+    pub(crate) fn seems_to_lack(&self, lookup: &Lookup) -> Result<bool, Unavailable> {
+        if !self.is_asked_for(&lookup.user) {
+            return Ok(true);
+        }
+        let Some(format) = &self.rules.username_format else {
+            return self.driver.seems_to_lack(&lookup.user);
+        };
+        self.formatted(format, lookup)
+            .map_or(Ok(true), |formatted| self.driver.seems_to_lack(&formatted.user))
+    }
+
     /// See [`Passdb::equates`].
     pub(crate) fn equates(&self, login: &Lookup, other: &UserName) -> Result<bool, Unavailable> {
         let Some(format) = &self.rules.username_format else { return self.driver.equates(login, other) };

@@ -1,7 +1,8 @@
 //! The `static` userdb. It has the users that the passdbs have, and its fields come from the configuration.
 //!
 //! If a passdb cannot find its users without a password, any name may be a user. Logins and commands then accept
-//! the name, and its mail is deferred.
+//! the name, and its mail is deferred. There is one exception, because many sites have left PAM on beside their real
+//! passdb: mail bounces if that one lacks the name, and the name has neither a system user nor an account.
 
 use std::sync::Arc;
 
@@ -70,8 +71,22 @@ impl Passdb for StaticUserdb {
         Ok(Some(PassdbEntry { account, is_implied, ..PassdbEntry::new(user, Secret::Never) }))
     }
 
-    fn knows_all_recipients(&self) -> bool {
-        self.allow_all_users || self.is_closed()
+    fn rules_out(&self, recipient: &Lookup) -> Result<bool, Unavailable> {
+        if self.allow_all_users || self.is_closed() {
+            return Ok(true);
+        }
+
+        let (searchable, blind): (Vec<_>, Vec<_>) =
+            self.passdbs.iter().partition(|passdb| passdb.driver.finds_all_users());
+        if searchable.is_empty() || self.storage.has_account(&recipient.user) {
+            return Ok(false);
+        }
+        for passdb in blind {
+            if !passdb.seems_to_lack(recipient)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn population(&self) -> Result<Population, Unavailable> {

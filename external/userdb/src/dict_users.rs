@@ -35,7 +35,9 @@ impl DictUsers {
         let user_key = key("user_key", "userdb_objects", "userdb/%u")?;
         settings.choice("value_format", &[("json", ())])?;
 
-        let can_list = !settings.flag("iterate_disable")? && uri.starts_with("proxy:");
+        // In Dovecot, this only silences the error for a missing prefix.
+        settings.ignore(&["iterate_disable"]);
+        let can_list = uri.starts_with("proxy:") || uri.starts_with("fs:");
         let prefix = settings.take("iterate_prefix");
         let iterate_prefix = if can_list { prefix.map(|prefix| format!("shared/{prefix}")) } else { None };
 

@@ -63,7 +63,7 @@ pub fn open(
     let mut settings = settings::Settings::load(options.dovecot_file.as_deref(), &options.settings, read)?;
     let source: Arc<dyn UserSource> = match options.driver {
         ExternalDriver::Sql => Arc::new(sql::SqlUsers::new(&mut settings, options.purposes)?),
-        ExternalDriver::Ldap => Arc::new(ldap::LdapUsers::new(&mut settings, read)?),
+        ExternalDriver::Ldap => Arc::new(ldap::LdapUsers::new(&mut settings, options.purposes, read)?),
         ExternalDriver::Pam => Arc::new(system::SystemUsers::new(&mut settings, true)?),
         ExternalDriver::Passwd => Arc::new(system::SystemUsers::new(&mut settings, false)?),
         ExternalDriver::Oauth2 => Arc::new(oauth2::TokenUsers::new(&mut settings, read)?),

@@ -33,11 +33,8 @@ impl AttributeMap {
                 return Err(SettingsError::invalid(key, "subqueries and pointers are not supported"));
             }
 
-            let mut value =
-                parts.next().unwrap_or(if attribute.is_empty() { "yes" } else { "%$" }).to_owned();
-            for prefix in ["%", "%L", "%U"] {
-                value = value.replace(&format!("{prefix}$"), &format!("{prefix}{{ldap:{attribute}}}"));
-            }
+            let value = parts.next().unwrap_or(if attribute.is_empty() { "yes" } else { "%$" });
+            let value = with_named_attribute(value, &attribute);
             Ok(FieldMapping { value: super::template(key, &value)?, attribute, field })
         };
 
@@ -88,5 +85,38 @@ impl AttributeMap {
                     .then(|| (mapping.field.clone(), value))
             })
             .collect()
+    }
+}
+
+/// Writes `%$` as `%{ldap:ATTRIBUTE}`, and keeps the modifiers of a form such as `%2.1M$`.
+fn with_named_attribute(template: &str, attribute: &str) -> String {
+    let is_modifier =
+        |letter: char| letter.is_ascii_digit() || letter.is_ascii_uppercase() || ".-".contains(letter);
+
+    let mut named = String::new();
+    let mut is_in_variable = false;
+    for letter in template.chars() {
+        if letter == '$' && is_in_variable {
+            named.push_str(&format!("{{ldap:{attribute}}}"));
+        } else {
+            named.push(letter);
+        }
+        is_in_variable = if is_in_variable { is_modifier(letter) } else { letter == '%' };
+    }
+    named
+}
+
+#[cfg(test)]
+mod tests {
+    use super::with_named_attribute;
+
+    #[test]
+    fn only_a_variable_names_the_attribute() {
+        for (template, expected) in [
+            ("/%1M$/%-2.1L$/%$", "/%1M{ldap:uid}/%-2.1L{ldap:uid}/%{ldap:uid}"),
+            ("%%$ %u$ A$ %%%$", "%%$ %u$ A$ %%%{ldap:uid}"),
+        ] {
+            assert_eq!(with_named_attribute(template, "uid"), expected);
+        }
     }
 }

@@ -52,7 +52,11 @@ struct UserSearch {
 }
 
 impl LdapUsers {
-    pub(crate) fn new(settings: &mut Settings, read: ReadFile<'_>) -> Result<Self, SettingsError> {
+    pub(crate) fn new(
+        settings: &mut Settings,
+        purposes: &[LookupPurpose],
+        read: ReadFile<'_>,
+    ) -> Result<Self, SettingsError> {
         let servers = LdapServer::all(settings, read)?;
         settings.ignore(&["debug_level", "blocking", "ldap_version", "userdb_warning_disable"]);
         let anyone = Lookup::internal(
@@ -80,8 +84,17 @@ impl LdapUsers {
         )?;
         let iterate = search("iterate_filter", iterate_filter.as_ref(), "iterate_attrs", "uid=user")?;
 
-        let base = template("base", &settings.take("base").ok_or(SettingsError::Missing("base"))?)?;
-        let can_list = iterate.filter.sources().chain(base.sources()).next().is_none();
+        let user_dn = settings.take("auth_bind_userdn");
+        let base = settings.take("base");
+        let is_searched =
+            user_dn.is_none() || pass_filter.is_some() || purposes.contains(&LookupPurpose::User);
+        if base.is_none() && is_searched {
+            return Err(SettingsError::Missing("base"));
+        }
+
+        let has_base = base.is_some();
+        let base = template("base", &base.unwrap_or_default())?;
+        let can_list = has_base && iterate.filter.sources().chain(base.sources()).next().is_none();
         let derefs = [
             ("never", DerefAliases::Never),
             ("searching", DerefAliases::Searching),
@@ -92,10 +105,7 @@ impl LdapUsers {
         Ok(Self {
             binds: settings.flag("auth_bind")?.then(|| Pool::new(servers.iter().map(LdapServer::anonymous))),
             searches: Pool::new(servers),
-            user_dn: settings
-                .take("auth_bind_userdn")
-                .map(|dn| template("auth_bind_userdn", &dn))
-                .transpose()?,
+            user_dn: user_dn.map(|dn| template("auth_bind_userdn", &dn)).transpose()?,
             has_pass_filter: pass_filter.is_some(),
             base,
             scope: settings.choice(

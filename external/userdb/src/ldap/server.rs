@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use auth::Unavailable;
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, StdStream};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tls_trust::{Authorities, Check};
 
 use crate::pool::{DatabaseServer, unavailable};
@@ -24,6 +27,8 @@ pub(super) struct TlsOptions {
     verifies: bool,
     /// `None` stands for the system's CAs.
     authorities: Option<Authorities>,
+    /// The certificate that the node presents.
+    identity: Option<Arc<SingleCertAndKey>>,
 }
 
 /// How the search user proves its identity.
@@ -110,20 +115,60 @@ impl TlsOptions {
                 .ok_or_else(|| SettingsError::invalid(CA, format!("{file} has no PEM certificate")))
         };
         let authorities = settings.take(CA).filter(|_| verifies).map(load).transpose()?;
-        Ok(Self { requires_starttls: settings.flag("tls")?, verifies, authorities })
+        let identity = client_identity(settings, read)?.map(Arc::new);
+        Ok(Self { requires_starttls: settings.flag("tls")?, verifies, authorities, identity })
     }
 
     pub(super) fn client(&self) -> Arc<rustls::ClientConfig> {
         let check = if self.verifies { Check::IssuerAndName } else { Check::Nothing };
         let authorities = self.authorities.clone().unwrap_or_else(Authorities::system);
-        Arc::new(authorities.client(check).with_no_client_auth())
+        let builder = authorities.client(check);
+        Arc::new(match self.identity.clone() {
+            Some(identity) => builder.with_client_cert_resolver(identity),
+            None => builder.with_no_client_auth(),
+        })
     }
 
     fn for_library(&self) -> LdapConnSettings {
         let tls =
             LdapConnSettings::new().set_starttls(self.requires_starttls).set_no_tls_verify(!self.verifies);
-        if self.authorities.is_some() { tls.set_config(self.client()) } else { tls }
+        if self.authorities.is_some() || self.identity.is_some() {
+            tls.set_config(self.client())
+        } else {
+            tls
+        }
     }
+}
+
+/// `tls_cert` and `tls_key` hold PEM text. As `"file:PATH"`, they can name a file that only root may read, which
+/// `tls_cert_file` and `tls_key_file` cannot.
+fn client_identity(
+    settings: &mut Settings,
+    read: ReadFile<'_>,
+) -> Result<Option<SingleCertAndKey>, SettingsError> {
+    let mut pem = |key: &str| {
+        let file = settings.take(&format!("{key}_file"));
+        let text = settings.take(key).map(|text| Ok(text.into_bytes()));
+        text.or_else(|| Some(read(Path::new(&file?)))).transpose()
+    };
+    let (chain, key) = match (pem("tls_cert")?, pem("tls_key")?) {
+        (Some(chain), Some(key)) => (chain, key),
+        (Some(_), None) => return Err(SettingsError::Missing("tls_key_file")),
+        (None, Some(_)) => return Err(SettingsError::Missing("tls_cert_file")),
+        (None, None) => return Ok(None),
+    };
+
+    let chain = CertificateDer::pem_slice_iter(&chain).flatten().collect();
+    let key = PrivateKeyDer::from_pem_slice(&key)
+        .map_err(|_| SettingsError::invalid("tls_key_file", "it has no PEM key without a password"))?;
+    let certified = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider());
+    let certified = certified.map_err(|error| {
+        SettingsError::invalid(
+            "tls_cert_file",
+            format!("it must be an X.509 version 3 certificate for the key ({error})"),
+        )
+    })?;
+    Ok(Some(certified.into()))
 }
 
 impl DatabaseServer for LdapServer {

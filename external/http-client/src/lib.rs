@@ -12,7 +12,7 @@ use base64::Engine as _;
 use percent_encoding::percent_decode_str;
 use ureq::Agent;
 pub use ureq::Error;
-use ureq::http::Uri;
+use ureq::http::{HeaderMap, StatusCode, Uri};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, TcpConnector};
 
@@ -44,6 +44,12 @@ pub struct HttpRequest<'a> {
     pub body: Option<(&'a str, String)>,
 }
 
+pub struct HttpReply {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub body: String,
+}
+
 impl HttpEndpoint {
     /// Returns `None` unless the URL is valid and its scheme is `http` or `https`.
     pub fn new(url: &str, tls: &TlsConfig) -> Option<Self> {
@@ -69,6 +75,11 @@ impl HttpEndpoint {
 
     /// Returns the status and the body of the reply. The request may be sent twice.
     pub fn send(&self, request: &HttpRequest<'_>, timeout: Duration) -> Result<(u16, String), Error> {
+        self.fetch(request, timeout).map(|reply| (reply.status.as_u16(), reply.body))
+    }
+
+    /// Like [`Self::send`], with the reply's header.
+    pub fn fetch(&self, request: &HttpRequest<'_>, timeout: Duration) -> Result<HttpReply, Error> {
         // The server may have closed a pooled connection.
         self.exchange(request, timeout).or_else(|error| {
             if matches!(error, Error::Io(_)) { self.exchange(request, timeout) } else { Err(error) }
@@ -100,7 +111,7 @@ impl HttpEndpoint {
         Ok((reply.status().as_u16(), text))
     }
 
-    fn exchange(&self, request: &HttpRequest<'_>, timeout: Duration) -> Result<(u16, String), Error> {
+    fn exchange(&self, request: &HttpRequest<'_>, timeout: Duration) -> Result<HttpReply, Error> {
         let base = if request.suffix.starts_with('/') { self.url.trim_end_matches('/') } else { &self.url };
         let method = request.method.unwrap_or(if request.body.is_some() { "POST" } else { "GET" });
         let mut head = ureq::http::Request::builder()
@@ -124,10 +135,15 @@ impl HttpEndpoint {
         &self,
         request: ureq::http::Request<impl ureq::AsSendBody>,
         timeout: Duration,
-    ) -> Result<(u16, String), Error> {
+    ) -> Result<HttpReply, Error> {
         let mut reply =
             self.agent.run(self.agent.configure_request(request).timeout_global(Some(timeout)).build())?;
         let body = reply.body_mut().with_config().limit(REPLY_BYTES_MAX).read_to_vec()?;
-        Ok((reply.status().as_u16(), String::from_utf8_lossy(&body).into_owned()))
+        let (head, _) = reply.into_parts();
+        Ok(HttpReply {
+            status: head.status,
+            headers: head.headers,
+            body: String::from_utf8_lossy(&body).into_owned(),
+        })
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! All calls block. A script is trusted like the configuration, so its limits guard against mistakes.
 
+mod http;
 mod library;
 mod script;
 mod users;

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-use http_client::{HttpEndpoint, HttpRequest, TlsConfig};
 use mlua::{ExternalResult, Function, Lua, LuaSerdeExt, MultiValue, Result, Table, Value, Variadic};
 
+use crate::http;
 use crate::script::{ScriptHost, time_left};
 
-pub(crate) const LOG_LEVELS: [&str; 4] = ["debug", "info", "warning", "error"];
+const LOG_LEVELS: [&str; 4] = ["debug", "info", "warning", "error"];
 
-pub(crate) fn install(lua: &Lua, path: &Path) -> Result<()> {
+pub(crate) fn install(lua: &Lua, path: &Path, settings: &BTreeMap<String, String>) -> Result<()> {
     let globals = lua.globals();
     let log = lua.create_table()?;
     let dovecot = lua.create_table()?;
@@ -20,9 +20,11 @@ pub(crate) fn install(lua: &Lua, path: &Path) -> Result<()> {
         dovecot.set(format!("i_{level}"), logger(lua, level, 0)?)?;
     }
     dovecot.set("auth", lua.create_table_from(crate::users::RESULTS)?)?;
+    dovecot.set("event", lua.create_function(|lua, ()| with_log_methods(lua))?)?;
+    dovecot.set("http", lua.create_table_from([("client", lua.create_function(http::client)?)])?)?;
 
     let json = json(lua)?;
-    let http = lua.create_table_from([("request", lua.create_function(request)?)])?;
+    let http = lua.create_table_from([("request", lua.create_function(http::request)?)])?;
     for name in ["json", "cjson"] {
         lua.register_module(name, &json)?;
     }
@@ -32,10 +34,14 @@ pub(crate) fn install(lua: &Lua, path: &Path) -> Result<()> {
     globals.set("print", logger(lua, "info", 0)?)?;
     globals.get::<Table>("package")?.set("path", path.with_file_name("?.lua").to_string_lossy())?;
 
-    // These would end the node, change all its threads, reveal its secrets or start programs.
-    for (table, name) in
-        [("os", "exit"), ("os", "setlocale"), ("os", "getenv"), ("os", "execute"), ("io", "popen")]
-    {
+    // The node's own environment can hold its secrets. The names of settings are in lower case.
+    let settings = settings.clone();
+    let getenv =
+        lua.create_function(move |_, name: String| Ok(settings.get(&name.to_ascii_lowercase()).cloned()))?;
+    globals.get::<Table>("os")?.set("getenv", getenv)?;
+
+    // These would end the node, change all its threads or start programs.
+    for (table, name) in [("os", "exit"), ("os", "setlocale"), ("os", "execute"), ("io", "popen")] {
         globals.get::<Table>(table)?.set(name, Value::Nil)?;
     }
 
@@ -53,8 +59,17 @@ pub(crate) fn install(lua: &Lua, path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// An object with the methods `log_debug` to `log_error`.
+pub(crate) fn with_log_methods(lua: &Lua) -> Result<Table> {
+    let object = lua.create_table()?;
+    for level in LOG_LEVELS {
+        object.set(format!("log_{level}"), logger(lua, level, 1)?)?;
+    }
+    Ok(object)
+}
+
 /// A function that logs its arguments after the first `skipped`.
-pub(crate) fn logger(lua: &Lua, level: &'static str, skipped: usize) -> Result<Function> {
+fn logger(lua: &Lua, level: &'static str, skipped: usize) -> Result<Function> {
     lua.create_function(move |_, values: Variadic<Value>| {
         let word = |value: &Value| {
             value.as_string().map_or_else(|| value.to_string(), |text| Ok(text.to_string_lossy()))
@@ -96,30 +111,4 @@ pub(crate) fn dict(lua: &Lua, host: &Arc<dyn ScriptHost>) -> Result<Table> {
         },
     )?;
     lua.create_table_from([("get", get), ("set", set)])
-}
-
-/// Returns the status and the body of the reply.
-fn request(lua: &Lua, options: Table) -> Result<(u16, String)> {
-    static TLS: LazyLock<TlsConfig> = LazyLock::new(|| http_client::tls_config(None));
-    let endpoint = HttpEndpoint::new(&options.get::<String>("url")?, &TLS)
-        .ok_or("url must be an http:// or https:// address")
-        .into_lua_err()?;
-
-    let method: Option<String> = options.get("method")?;
-    let headers: Option<BTreeMap<String, String>> = options.get("headers")?;
-    let (kinds, headers): (Vec<_>, Vec<_>) = headers
-        .iter()
-        .flatten()
-        .map(|(name, value)| (&**name, &**value))
-        .partition(|(name, _)| name.eq_ignore_ascii_case("content-type"));
-    let body = options
-        .get::<Option<String>>("body")?
-        .map(|body| (kinds.first().map_or("application/json", |(_, kind)| *kind), body));
-
-    endpoint
-        .send(
-            &HttpRequest { method: method.as_deref(), headers: &headers, body, ..HttpRequest::default() },
-            time_left(lua)?,
-        )
-        .into_lua_err()
 }

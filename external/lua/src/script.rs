@@ -49,7 +49,7 @@ impl From<ScriptError> for Unavailable {
 
 pub struct Script {
     path: PathBuf,
-    /// The argument of `script_init`.
+    /// The argument of `script_init`, and what `os.getenv` returns.
     settings: BTreeMap<String, String>,
     options: ScriptOptions,
     /// The free slots. An empty slot gets an interpreter when it is used.
@@ -146,7 +146,7 @@ impl Script {
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK), |lua, _| {
             time_left(lua).map(|_| VmState::Continue)
         })?;
-        library::install(&lua, &self.path)?;
+        library::install(&lua, &self.path, &self.settings)?;
 
         let text = auth::passdb::decode_text(source.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&source));
         let text = if text.starts_with("#!") { format!("--{text}") } else { text };

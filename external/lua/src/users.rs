@@ -6,7 +6,7 @@ use auth::variables::Template;
 use auth::{Scheme, Unavailable};
 use mlua::{ExternalResult, Function, Lua, ObjectLike, Result, Table, Value};
 
-use crate::library::{LOG_LEVELS, logger};
+use crate::library::with_log_methods;
 use crate::script::{Script, ScriptError};
 
 const VERIFY: &str = "auth_password_verify";
@@ -152,7 +152,7 @@ fn fields(details: &Value) -> Result<UserFields> {
 
 /// The request's fields are Dovecot's variables. An unknown one is an error, because nil could skip a restriction.
 fn request(lua: &Lua, lookup: &Lookup) -> Result<Table> {
-    let request = lua.create_table()?;
+    let request = with_log_methods(lua)?;
     let lookup = lookup.clone();
     let peer = lookup.peer.map(|peer| peer.to_string()).unwrap_or_default();
     for name in ["real_rip", "real_remote_ip"] {
@@ -174,9 +174,6 @@ fn request(lua: &Lua, lookup: &Lookup) -> Result<Table> {
                 .map_or(FAILURE, i64::from))
         })?,
     )?;
-    for level in LOG_LEVELS {
-        request.set(format!("log_{level}"), logger(lua, level, 1)?)?;
-    }
 
     let index = lua.create_function(move |_, (_, name): (Value, String)| field(&format!("%{{{name}}}")))?;
     request.set_metatable(Some(lua.create_table_from([("__index", index)])?))?;

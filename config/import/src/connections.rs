@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use auth::{PassdbOptions, Unavailable};
+use auth::{PassdbOptions, Unavailable, UserRecord};
 use config::Config;
 
 use crate::trial::Trial;
@@ -15,12 +15,21 @@ struct Database {
     ping: Box<dyn Fn() -> Result<(), Unavailable>>,
 }
 
+/// What the caller needs for its own checks.
+pub struct Tried {
+    pub config: Config,
+    /// The first users that the databases list.
+    pub users: Vec<UserRecord>,
+}
+
 impl Imported {
     /// Adds a finding for each database that cannot be used, and for what keeps its first users out. `become_user` is called to drop root, after the
-    /// files that only root may read have been read.
-    pub fn try_connections(&mut self, become_user: impl FnOnce(&Config) -> io::Result<()>) -> io::Result<()> {
-        // Invalid settings have their findings already.
-        let Ok(config) = config::load(&self.toml, Path::new("/roost.toml")) else { return Ok(()) };
+    /// files that only root may read have been read. Returns `None` for invalid settings, which have their findings already.
+    pub fn try_connections(
+        &mut self,
+        become_user: impl FnOnce(&Config) -> io::Result<()>,
+    ) -> io::Result<Option<Tried>> {
+        let Ok(config) = config::load(&self.toml, Path::new("/roost.toml")) else { return Ok(None) };
         let databases = open_all(&config);
         let trial = Trial::open(&config);
         become_user(&config)?;
@@ -35,15 +44,21 @@ impl Imported {
             }
         }
 
+        if trial.is_none() {
+            let text = "no user was tried, because the import cannot open one of the databases; use `roost rehearse`";
+            self.add(Finding::new(Impact::Note, "userdb", text));
+        }
+
+        let mut users = Vec::new();
         if let Some(trial) = trial.filter(|_| are_usable) {
-            for finding in runtime.block_on(trial.run()) {
+            for finding in runtime.block_on(trial.run(&mut users)) {
                 self.add(finding);
             }
         }
-        Ok(())
+        Ok(Some(Tried { config, users }))
     }
 
-    fn add(&mut self, finding: Finding) {
+    pub fn add(&mut self, finding: Finding) {
         if !self.findings.contains(&finding) {
             self.toml.insert_str(0, &format!("# {finding}\n"));
             self.findings.insert(0, finding);

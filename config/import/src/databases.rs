@@ -47,6 +47,8 @@ impl Importer {
         self.inline_oauth2();
         self.master_rights();
         self.ldap_defaults();
+        self.ldap_identities();
+        self.system_uids();
         self.director();
     }
 
@@ -54,6 +56,12 @@ impl Importer {
         let auth = self.out.get_mut("auth").and_then(|auth| auth.as_table_mut()).into_iter().flatten();
         let lists = auth.filter(|(key, _)| ["passdb", "userdb"].contains(&key.as_str()));
         lists.filter_map(|(_, list)| list.as_array_mut()).flatten().filter_map(|entry| entry.as_table_mut())
+    }
+
+    /// `kind` is `passdb` or `userdb`.
+    pub(crate) fn entries_of(&mut self, kind: &str) -> impl Iterator<Item = &mut Table> + use<'_> {
+        let entries = self.out.get_mut("auth").and_then(|auth| auth.get_mut(kind)?.as_array_mut());
+        entries.into_iter().flatten().filter_map(|entry| entry.as_table_mut())
     }
 
     /// Writes out the defaults of Dovecot 2.3 that differ from Roost's.
@@ -65,7 +73,7 @@ impl Importer {
             // A static userdb finds its recipients through this search.
             if has_static
                 && !lacks(entry, "auth_bind_userdn")
-                && !lacks(entry, "base")
+                && entry.text_at("base").or(file.get("base")).is_some_and(|base| !base.is_empty())
                 && lacks(entry, "pass_filter")
             {
                 entry.put("pass_filter", "(&(objectClass=posixAccount)(uid=%u))");
@@ -75,6 +83,39 @@ impl Importer {
                 && !lacks(entry, "user_filter")
             {
                 entry.put("user_attrs", "homeDirectory=home,uidNumber=uid,gidNumber=gid");
+            }
+        }
+    }
+
+    /// Often only Dovecot's own user may read the key. Root reads a file that the entry names for the node.
+    fn ldap_identities(&mut self) {
+        for entry in self.database_entries().filter(|entry| entry.text_at("driver") == Some("ldap")) {
+            let file = dovecot_file(entry);
+            for key in ["tls_cert", "tls_key"] {
+                let path = file.get(&format!("{key}_file")).filter(|path| !path.is_empty());
+                entry.put_some(&format!("settings.{key}"), path.map(|path| format!("file:{path}")));
+            }
+        }
+    }
+
+    /// Dovecot applies `first_valid_uid` to the uid that the userdb returns, and Roost's drivers to the system user's.
+    /// So they get the limit only where the two uids are the same.
+    fn system_uids(&mut self) {
+        let first = self.conf.get("first_valid_uid").map(str::to_owned);
+        let limit = |applies: bool| if applies { first.as_deref() } else { Some("1") };
+        // Without a userdb, the passdbs say who gets mail. Their default keeps the users of daemons out.
+        if self.out.at("auth.userdb").is_none() {
+            return;
+        }
+
+        let is_first_by_system = self.userdbs().next().is_some_and(|userdb| returns_system_uid(userdb));
+        for passdb in self.entries_of("passdb").filter(|passdb| is_of_system(passdb)) {
+            passdb.put_some("settings.first_valid_uid", limit(is_first_by_system));
+        }
+        for userdb in self.entries_of("userdb").filter(|userdb| is_of_system(userdb)) {
+            userdb.put_some("settings.first_valid_uid", limit(returns_system_uid(userdb)));
+            if !returns_system_uid(userdb) && userdb.at("override_fields.home").is_none() {
+                userdb.put("settings.system_homes", "yes");
             }
         }
     }
@@ -222,45 +263,7 @@ impl Importer {
         Ok(())
     }
 
-    fn lua_users(&mut self, block: &mut Block, args: &str, entry: &mut Table) -> Result<(), String> {
-        let mut settings =
-            Block { settings: [pairs(args), block.take_pairs("lua_settings")].concat(), ..Block::default() };
-        let path = self.absolute(
-            &settings.take("file").or(block.take_any(&["lua_file", "file"])).ok_or("it names no script")?,
-        );
-        #[expect(clippy::disallowed_methods, reason = "the script is part of the configuration")]
-        let script = String::from_utf8_lossy(
-            &std::fs::read(&path).map_err(|error| format!("cannot read its script: {error}"))?,
-        )
-        .into_owned();
-
-        let is_foreign = |line: &str| {
-            (line.contains("require") && !line.contains("json"))
-                || ["dovecot.http", "popen", "os.execute"].iter().any(|call| line.contains(call))
-        };
-        if script.lines().filter_map(|line| line.split("--").next()).any(is_foreign) {
-            if let Some(url) = login_service_in(&script).filter(|_| block.kind == "passdb") {
-                entry.put("driver", "http");
-                entry.put("url", url);
-                let advice = "the http driver calls its web service instead. If that has a private certificate, set tls_ca_cert_file";
-                self.unsupported("passdb lua", advice);
-                return Ok(());
-            }
-            return Err(
-                "its script uses modules or programs, so its users cannot log in; see docs/features/lua.md"
-                    .to_owned(),
-            );
-        }
-
-        entry.put("path", path);
-        for (key, value) in settings.settings {
-            entry.put(&format!("settings.{key}"), value);
-        }
-        Ok(())
-    }
-
     fn system_users(&mut self, block: &mut Block, args: &str, entry: &mut Table) -> Result<(), String> {
-        entry.put_some("settings.first_valid_uid", self.conf.get("first_valid_uid"));
         block.settings.extend(pairs(args).into_iter().filter(|(key, _)| args.contains(&format!("{key}="))));
         if block.name == "pam" {
             let service = block
@@ -301,12 +304,12 @@ impl Importer {
     }
 }
 
-/// The URL in a script that sends the same request as the `http` driver, as mailcow's does.
-fn login_service_in(script: &str) -> Option<&str> {
-    let is_alike = ["username", "password", "real_rip", "success"].iter().all(|field| script.contains(field));
-    let url =
-        script.split(['"', '\'']).find(|text| text.starts_with("https://") || text.starts_with("http://"));
-    url.filter(|_| is_alike)
+fn is_of_system(entry: &Table) -> bool {
+    matches!(entry.text_at("driver"), Some("pam" | "passwd"))
+}
+
+pub(crate) fn returns_system_uid(userdb: &Table) -> bool {
+    userdb.text_at("driver") == Some("passwd") && userdb.at("override_fields.uid").is_none()
 }
 
 fn passdb_rules(block: &mut Block, has_next: bool, entry: &mut Table) -> Result<(), String> {

@@ -43,6 +43,17 @@ impl Importer {
         }
     }
 
+    /// An empty value in a `protocol` block turns the global one off, and so matters as much as that one does.
+    fn report_emptied(&mut self, block: &mut Block) {
+        let place = format!("protocol {}: ", block.name);
+        for (key, _) in block.settings.clone().into_iter().filter(|(_, value)| value.is_empty()) {
+            if let Some(global) = self.conf.get(&key).map(str::to_owned) {
+                block.remove(&key);
+                self.report_setting(&place, &key, &global);
+            }
+        }
+    }
+
     pub(crate) fn flatten(&mut self) {
         self.is_2_4 = self.conf.take_any(&["dovecot_config_version", "dovecot_storage_version"]).is_some();
         normalize(&mut self.conf);
@@ -74,7 +85,8 @@ impl Importer {
                 .filter(|name| negated.as_ref().map_or(*name == block.name, |other| name != other))
                 .collect();
 
-            if !self.is_2_4 && block.get("mail_plugins").is_some() {
+            // Only the form `mail_plugins { .. }` adds to the global list.
+            if block.get("mail_plugins").is_some() {
                 self.plugins.retain(|(_, protocol)| !names.contains(&protocol.as_str()));
             }
             for plugin in block.take_list("mail_plugins") {
@@ -96,6 +108,9 @@ impl Importer {
             }
 
             block.settings.retain(|(key, value)| self.conf.get(key) != Some(value));
+            if !names.is_empty() {
+                self.report_emptied(&mut block);
+            }
             self.conf.blocks.extend(block.blocks.extract_if(.., |inner| is_own(&inner.kind)));
             self.conf.blocks.push(block);
         }

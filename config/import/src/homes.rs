@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use auth::passdb::Lookup;
 use auth::variables::Template;
-use config::MailLocation;
+use config::{MailFormat, MailLayout, MailLocation};
 use nix::sys::statfs::{NFS_SUPER_MAGIC, statfs};
 use toml::Table;
 
@@ -103,13 +103,7 @@ impl Importer {
             }
         }
 
-        if !is_shared
-            && !homes.is_empty()
-            && homes.iter().all(|(home, _)| {
-                account_dir(home)
-                    .is_some_and(|pattern| !pattern.contains("{user}") && !pattern.contains("{domain}"))
-            })
-        {
+        if !is_shared && !homes.is_empty() && homes.iter().all(|(home, _)| lacks_domain(home)) {
             // The same local part in any domain leads to one home, so it must be one account.
             for entry in self.userdbs().filter(|entry| ignores_domain(entry)) {
                 entry.put("default_fields.user", "%n");
@@ -126,13 +120,40 @@ impl Importer {
                 .collect();
             !inside.is_empty() && homes.iter().all(|(home, _)| inside.contains(home))
         };
-        if let Some(store) = store.filter(are_inside) {
-            location = location.map(|text| text.replacen(&store, "~/..", 1));
+        if let Some(store) = store.clone().filter(are_inside) {
+            location = location.map(|text| around_home(&text, &store));
+        } else if let Some((store, parsed)) = store.zip(parsed.as_ref())
+            && !is_shared
+            && homes.iter().any(|(home, user)| !contains(home, &store, *user))
+        {
+            self.stores_outside_homes(parsed);
         }
 
         self.out.put_some("mail.create_at_location", location.as_ref().map(|_| true));
         self.out.put_some("mail.location", location);
         usual.or(parsed).or(own)
+    }
+
+    /// `mail.create_at_location` creates only a Maildir++. A user's own field `mail` creates an mdbox or sdbox too.
+    fn stores_outside_homes(&mut self, location: &MailLocation) {
+        let is_plain = location.layout.is_none_or(|layout| layout == MailLayout::MaildirPlusPlus);
+        // A default for `mail` would win over these fields of Dovecot 2.4.
+        let has_own_paths = self.userdbs().any(|entry| {
+            format!("{entry} {} {}", database_text(entry), passwd_text(entry)).contains("mail_path")
+        });
+
+        match location.driver {
+            MailFormat::Maildir if is_plain => {}
+            MailFormat::Mdbox | MailFormat::Sdbox if !has_own_paths => {
+                for entry in self.userdbs().filter(|entry| entry.at("default_fields.mail").is_none()) {
+                    entry.put("default_fields.mail", location.text());
+                }
+            }
+            MailFormat::Maildir | MailFormat::Mdbox | MailFormat::Sdbox | MailFormat::Objects => self.note(
+                "mail.location",
+                "it applies to existing stores. A new user's mail goes to the home, so allow for space there",
+            ),
+        }
     }
 
     /// The settings that apply to a user whose entry lacks the field.
@@ -163,12 +184,7 @@ impl Importer {
     /// The databases that answer user lookups.
     pub(crate) fn userdbs(&mut self) -> impl Iterator<Item = &mut Table> {
         let kind = if self.out.at("auth.userdb").is_some() { "userdb" } else { "passdb" };
-        let entries = self.out.get_mut("auth").and_then(|auth| auth.get_mut(kind)?.as_array_mut());
-        entries
-            .into_iter()
-            .flatten()
-            .filter_map(|entry| entry.as_table_mut())
-            .filter(|entry| !entry.contains_key("master") && !entry.contains_key("deny"))
+        self.entries_of(kind).filter(|entry| !entry.contains_key("master") && !entry.contains_key("deny"))
     }
 
     /// If only the database knows the homes, the path of users' scripts often shows where they are.
@@ -374,11 +390,29 @@ fn account_dir(home: &str) -> Option<String> {
     (pattern.contains("{user}") || pattern.contains("{local}")).then_some(pattern)
 }
 
+/// Whether a home depends on the user's local part alone.
+fn lacks_domain(home: &str) -> bool {
+    account_dir(home).is_some_and(|pattern| !pattern.contains("{user}") && !pattern.contains("{domain}"))
+}
+
+/// Writes a location's store as the directory above the home.
+fn around_home(location: &str, store: &str) -> String {
+    let inbox = format!("INBOX={}/", store.trim_end_matches('/'));
+    location.replacen(store, "~/..", 1).replace(&inbox, "INBOX=~/../")
+}
+
 /// Whether a user's home is directly inside that user's store.
 fn is_inside(home: &str, store: &str, user: Option<&String>) -> bool {
+    path_of(home, user).zip(path_of(store, user)).is_some_and(|(home, store)| home.parent() == Some(&store))
+}
+
+/// Whether a user's store is the home, or lies below it.
+fn contains(home: &str, store: &str, user: Option<&String>) -> bool {
+    path_of(home, user).zip(path_of(store, user)).is_none_or(|(home, store)| store.starts_with(home))
+}
+
+/// Expands a path for a user, or for an example of one.
+fn path_of(template: &str, user: Option<&String>) -> Option<PathBuf> {
     let user = user.map_or("local@domain", String::as_str);
-    let expand = |text| {
-        Some(PathBuf::from(Template::of_user(text)?.expand(|variable| variable.filtered(user.to_owned()))))
-    };
-    expand(home).zip(expand(store)).is_some_and(|(home, store)| home.parent() == Some(&store))
+    Some(Template::of_user(template)?.expand(|variable| variable.filtered(user.to_owned())).into())
 }

@@ -8,7 +8,8 @@ use crate::Importer;
 use crate::output::{Put as _, table};
 use crate::values::{flag, words};
 
-const SECRET: &str = "roost.toml now contains this password; let only root and the mail user read the file";
+pub(crate) const SECRET: &str =
+    "roost.toml now contains this password; let only root and the mail user read the file";
 
 impl Importer {
     /// Takes a setting from a block, or else reads it from the top level, where other blocks may need it too.
@@ -116,6 +117,9 @@ impl Importer {
             );
         }
         entry.put_some("tls_ca_cert_file", self.inherited(block, "ssl_client", "ca_file"));
+        for (from, to) in [("cert_file", "settings.tls_cert"), ("key_file", "settings.tls_key")] {
+            entry.put_some(to, self.inherited(block, "ssl_client", from).map(|path| format!("file:{path}")));
+        }
         if entry.contains_key("dnpass") {
             self.note("ldap_auth_dn_password", SECRET);
         }

@@ -21,6 +21,7 @@ mod kerberos;
 mod leftovers;
 mod listeners;
 mod logins;
+mod lua_scripts;
 mod mail;
 mod output;
 mod owners;
@@ -45,6 +46,7 @@ use std::{fmt, io};
 use dovecot_conf::{Block, ConfError};
 use toml::Table;
 
+pub use connections::Tried;
 use output::Put as _;
 
 pub struct Imported {
@@ -92,7 +94,7 @@ impl Impact {
 
 impl Finding {
     /// A finding is one line, also in a comment.
-    fn new(impact: Impact, setting: &str, text: impl fmt::Display) -> Self {
+    pub fn new(impact: Impact, setting: &str, text: impl fmt::Display) -> Self {
         let clean = |text: &str| text.replace(char::is_control, " ");
         Self { impact, setting: clean(setting), text: clean(&text.to_string()) }
     }
@@ -162,6 +164,7 @@ pub fn import(file: &Path, options: &ImportOptions) -> Result<Imported, ConfErro
     importer.search_and_push();
     importer.extractors();
     importer.stack(stack);
+    importer.fit_ranges();
     let replica = importer.replica();
     importer.leftovers();
 

@@ -8,21 +8,33 @@ use crate::output::{Put as _, table};
 use crate::values::{flag, size, text};
 
 /// Dovecot 2.4's settings for what 2.3 writes as options of `mail_location`.
-const LOCATION_OPTIONS: [(&str, &str); 7] = [
+const LOCATION_OPTIONS: [(&str, &str); 6] = [
     ("mailbox_list_index_prefix", "LISTINDEX"),
     ("mailbox_list_layout", "LAYOUT"),
     ("mail_index_path", "INDEX"),
     ("mail_index_private_path", "INDEXPVT"),
     ("mail_control_path", "CONTROL"),
     ("mail_alt_path", "ALT"),
-    ("mail_inbox_path", "INBOX"),
 ];
+const INBOX_PATH: &str = "mail_inbox_path";
+/// The mailboxes of `@mailbox_defaults = english`. Each is named after its special use.
+const ENGLISH_MAILBOXES: [&str; 4] = ["Drafts", "Junk", "Sent", "Trash"];
 
 impl Importer {
     pub(crate) fn mail(&mut self) {
         let mut namespaces = self.conf.take_blocks("namespace");
         let is_inbox = |block: &mut Block| block.take_flag("inbox").unwrap_or(block.name == "inbox");
         let mut inbox = namespaces.extract_if(.., is_inbox).next().unwrap_or_default();
+
+        self.mailbox_defaults(&mut inbox);
+        // In Dovecot 2.4, a namespace can override single parts of the global location.
+        let parts =
+            LOCATION_OPTIONS.map(|(key, _)| key).into_iter().chain(["mail_driver", "mail_path", INBOX_PATH]);
+        for key in parts {
+            if let Some(value) = inbox.remove(key) {
+                self.conf.set(key, value);
+            }
+        }
 
         let location = location(&mut inbox).or(location(&mut self.conf));
         let location = self.homes(location);
@@ -68,6 +80,25 @@ impl Importer {
         self.attribute_file();
         self.protocol_settings();
         self.storage();
+    }
+
+    /// Writes out Dovecot's own group of special uses. A mailbox's own setting comes first, even an empty one.
+    fn mailbox_defaults(&mut self, inbox: &mut Block) {
+        const KEY: &str = "@mailbox_defaults";
+        if inbox.get(KEY).or(self.conf.get(KEY)) != Some("english") {
+            return;
+        }
+        inbox.remove(KEY);
+        self.conf.remove(KEY);
+
+        for name in ENGLISH_MAILBOXES {
+            let is_global =
+                self.conf.blocks.iter().any(|block| block.kind == "mailbox" && block.name == name);
+            let mailbox = if is_global { &mut self.conf } else { &mut *inbox }.child("mailbox", name);
+            if mailbox.get("special_use").is_none() {
+                mailbox.set("special_use", format!("\\{name}"));
+            }
+        }
     }
 
     fn name_escape(&mut self) {
@@ -217,14 +248,37 @@ impl Importer {
 /// The location in the syntax of Dovecot 2.3.
 pub(crate) fn location(block: &mut Block) -> Option<String> {
     block.take_any(&["mail_location", "location"]).or_else(|| {
+        let driver = block.take("mail_driver").and_then(|driver| without_user_field(&driver))?;
+        let inbox = block.remove(INBOX_PATH).and_then(|inbox| without_user_field(&inbox));
+        let layout = block.get("mailbox_list_layout").and_then(without_user_field);
+
         let mut take = |key: &str| block.take(key).and_then(|value| without_user_field(&value));
-        let driver = take("mail_driver")?;
-        let path = take("mail_path").unwrap_or_else(|| format!("~/{}", driver.replace("maildir", "Maildir")));
+        let directory = driver.replace("maildir", "Maildir").replace("mbox", "mail");
+        let path = take("mail_path").unwrap_or_else(|| format!("~/{directory}"));
         let options = LOCATION_OPTIONS.iter().filter_map(|(key, option)| {
             Some(format!(":{option}={}", take(key).filter(|value| value != ".")?))
         });
-        Some(format!("{driver}:{path}{}", options.collect::<String>()))
+        let options: String = options.collect();
+
+        let inbox = inbox.and_then(|inbox| inbox_path(&inbox, &driver, layout.as_deref(), &path));
+        Some(format!(
+            "{driver}:{path}{options}{}",
+            inbox.map(|inbox| format!(":INBOX={inbox}")).unwrap_or_default()
+        ))
     })
+}
+
+/// Where `mail_inbox_path` puts INBOX, unless that is the usual place. An empty value is not the default: it stores
+/// INBOX like any other mailbox.
+fn inbox_path(setting: &str, driver: &str, layout: Option<&str>, root: &str) -> Option<String> {
+    let name = match (setting, driver, layout) {
+        ("", "maildir", Some("fs")) | ("", "mbox", _) => "INBOX",
+        ("", "maildir", layout) if layout != Some("index") => ".INBOX",
+        ("" | ".", ..) => return None,
+        _ if setting.starts_with(['/', '~', '%']) => return Some(setting.to_owned()),
+        _ => setting,
+    };
+    Some(format!("{}/{name}", root.trim_end_matches('/')))
 }
 
 /// Replaces `%{userdb:NAME | default(VALUE)}` by the value. Roost applies a user's own fields by itself.

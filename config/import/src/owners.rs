@@ -9,6 +9,7 @@ use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use toml::Table;
 
 use crate::Importer;
+use crate::databases::returns_system_uid;
 use crate::homes::{Row, database_text, is_on_nfs, passwd_paths};
 use crate::output::Put as _;
 
@@ -96,9 +97,6 @@ impl Importer {
     }
 
     pub(crate) fn has_own_uids(&mut self, rows: &[Row], root: Option<&Path>) -> bool {
-        let is_system = |entry: &mut Table| {
-            entry.text_at("driver") == Some("passwd") && entry.at("override_fields.uid").is_none()
-        };
         // A hosting panel gives each customer a uid, even if it has only one customer so far.
         let is_customer = |row: &Row| {
             let user = row.get("uid").and_then(|uid| find_user(uid));
@@ -110,7 +108,7 @@ impl Importer {
             self.userdbs().any(|entry| entry.contains_key("path_pattern")) && rows.iter().any(is_customer);
         user_names(rows).len() > 1
             || is_panel
-            || self.userdbs().any(is_system)
+            || self.userdbs().any(|entry| returns_system_uid(entry))
             || self.has_unlisted_uids(rows, root)
     }
 

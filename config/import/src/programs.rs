@@ -12,6 +12,9 @@ use crate::values::words;
 const LOGIN_SERVICES: [(&str, &str); 4] =
     [("imap", "imap"), ("pop3", "pop3"), ("managesieve", "sieve"), ("submission", "submission")];
 
+/// The most that Roost allows. Its default would fail the logins that a slow script has only delayed.
+const POST_LOGIN_TIMEOUT: &str = "60s";
+
 /// The command of a service whose executable is `runner`.
 fn command_of(service: &Block, runner: &str) -> Option<Vec<String>> {
     let all = words(service.get("executable")?);
@@ -37,10 +40,11 @@ impl Importer {
             let program = command.first().map_or("", String::as_str);
             self.note(
                 program,
-                "a login now fails if it takes over 5 seconds; auth.post_login.timeout sets that limit",
+                format!("a login fails if it takes over {POST_LOGIN_TIMEOUT}; auth.post_login.timeout sets that limit"),
             );
             let mut entry = table([("command", command)]);
             entry.put("services", services);
+            entry.put("timeout", POST_LOGIN_TIMEOUT);
             self.out.push("auth.post_login", entry);
         }
     }

@@ -390,3 +390,119 @@ fn shared_and_public_namespaces_keep_their_names_and_private_flags() {
         assert!(unsupported.contains(expected), "{unsupported}");
     }
 }
+
+#[test]
+fn an_empty_value_that_differs_from_the_default_is_followed_or_reported() {
+    let location = |more: &str| {
+        let (config, unsupported) = with(&format!("dovecot_config_version = 2.4.0;mail_location =;{more}"));
+        assert_eq!(unsupported, "", "{more}");
+        config.mail.location.unwrap().text().to_owned()
+    };
+    for (more, expected) in [
+        ("mail_driver = maildir", "maildir:~/Maildir"),
+        ("mail_driver = maildir;mail_inbox_path = .", "maildir:~/Maildir"),
+        ("mail_driver = maildir;mail_inbox_path =", "maildir:~/Maildir:INBOX=~/Maildir/.INBOX"),
+        ("mail_driver = maildir;mail_inbox_path = box", "maildir:~/Maildir:INBOX=~/Maildir/box"),
+        (
+            "mail_driver = maildir;namespace inbox {;mail_inbox_path =;}",
+            "maildir:~/Maildir:INBOX=~/Maildir/.INBOX",
+        ),
+        (
+            "mail_driver = maildir;mailbox_list_layout = fs;mail_inbox_path =",
+            "maildir:~/Maildir:LAYOUT=fs:INBOX=~/Maildir/INBOX",
+        ),
+        ("mail_driver = mbox;mail_inbox_path =", "mbox:~/mail:INBOX=~/mail/INBOX"),
+        ("mail_driver = sdbox;mail_inbox_path =", "sdbox:~/sdbox"),
+        (
+            "mail_driver = maildir;mail_path = /v/%u;mail_home = /v/%u/home;mail_inbox_path =",
+            "maildir:~/..:INBOX=~/../.INBOX",
+        ),
+    ] {
+        assert_eq!(location(more), expected);
+    }
+
+    for (more, expected) in [
+        ("mailbox_directory_name =", "mailbox_directory_name"),
+        ("mail_home = /v/%u;protocol lmtp {;mail_home =;}", "protocol lmtp: mail_home"),
+    ] {
+        assert!(with(more).1.contains(expected), "{more}");
+    }
+    assert_eq!(with("mail_fsync = always;protocol lmtp {;mail_fsync =;}").1, "");
+
+    let without_quota = "protocol lmtp {;mail_plugins =;};protocol lda {;mail_plugins =;}";
+    let (config, _) = with(&format!(
+        "dovecot_config_version = 2.4.0;mail_plugins {{;quota = yes;}};quota q {{;}};{without_quota}"
+    ));
+    assert!(!config.quota.limits_deliveries);
+}
+
+#[test]
+fn a_value_out_of_range_becomes_the_nearest_one() {
+    let (config, unsupported) = with(
+        "imap_max_line_length = 100M;auth_failure_delay = 1 min;mail_plugins = sieve;\
+         plugin {;quota_max_mail_size = 10000M;sieve_pipe_exec_timeout = 0;}",
+    );
+    assert_eq!(unsupported, "");
+    assert_eq!((config.limits.message_size.0, config.limits.imap_line.0), (2 << 30, 16 << 20));
+    assert_eq!((config.auth.failure_delay.as_secs(), config.sieve.program_timeout.as_secs()), (15, 120));
+    assert_eq!(with("imap_max_line_length = 2k").0.limits.imap_line.0, 8 << 10);
+}
+
+#[test]
+fn the_first_valid_uid_limits_system_users_only_where_the_userdb_returns_their_uids() {
+    let limits = |userdb: &str| {
+        let (config, _) =
+            with(&format!("first_valid_uid = 5000;passdb {{;driver = pam;}};userdb {{;{userdb};}}"));
+        let entries = config.auth.passdb.iter().chain(config.auth.userdb.iter());
+        entries.filter_map(|entry| entry.settings.get("first_valid_uid").cloned()).collect::<Vec<_>>()
+    };
+    let [low, high] = ["1", "5000"].map(|uid| auth::passdb::SecretText::Inline(uid.to_owned()));
+
+    assert_eq!(limits("driver = passwd"), [high.clone(), high]);
+    assert_eq!(limits("driver = passwd;override_fields = uid=5000"), [low.clone(), low.clone()]);
+    assert_eq!(limits("driver = static;args = uid=5000"), [low]);
+
+    for (fields, keeps_homes) in [("uid=5000", true), ("uid=5000 home=/v/%u", false)] {
+        let (config, _) = with(&format!("userdb {{;driver = passwd;override_fields = {fields};}}"));
+        assert_eq!(config.auth.userdb[0].settings.contains_key("system_homes"), keeps_homes);
+    }
+}
+
+#[test]
+fn a_slow_post_login_script_only_delays_the_login() {
+    let (config, _) =
+        with("service imap {;executable = imap after;};service after {;executable = script-login /bin/a;}");
+    assert_eq!(config.auth.post_login[0].timeout.as_secs(), 60);
+}
+
+#[test]
+fn what_a_lua_script_would_lack_is_named() {
+    let script = tempfile::NamedTempFile::new().unwrap();
+    let import = |body: &str, more: &str| {
+        std::fs::write(&script, format!("function auth_passdb_lookup(req)\n  {body}\nend\n")).unwrap();
+        with(&format!("{more};passdb {{;driver = lua;args = file={};}}", script.path().display()))
+    };
+
+    for (body, expected, passdbs) in [
+        ("local http = require('socket.http')", "the module socket.http", 1),
+        ("os.execute('true')", "os.execute", 1),
+        ("return 1, { port = req.local_port }", "no field local_port", 2),
+        ("return 1, { proxy = 'y' }", "edge", 2),
+        ("return 1, { userdb_mail_crypt_global_private_key = 'x' }", "encrypted", 2),
+    ] {
+        let (config, unsupported) = import(body, "");
+        assert!(
+            unsupported.contains(expected) && config.auth.passdb.len() == passdbs,
+            "{body}: {unsupported}"
+        );
+    }
+
+    let body =
+        "require 'math' -- require 'lfs'\n  return 1, 'change required ' .. req.user .. os.getenv('API_KEY')";
+    for more in ["import_environment = TZ OTHER=1 API_KEY=k", "import_environment {;API_KEY = k;}"] {
+        let (config, unsupported) = import(body, more);
+        assert_eq!(unsupported, "");
+        assert_eq!(config.auth.passdb[1].settings.keys().collect::<Vec<_>>(), ["api_key"]);
+    }
+    assert!(import(body, "import_environment = API_KEY").1.contains("API_KEY is not set"));
+}

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use auth::passdb::{NoStorage, PasswdFile, has_unenforced_restriction, is_known_field};
-use auth::{Authenticator, PassdbOptions, Unavailable, UserName, UserRange};
+use auth::{Authenticator, PassdbOptions, Unavailable, UserName, UserRange, UserRecord};
 use config::{Config, MailLocation};
 use nfs_compat::DiskFs;
 
 use crate::{Finding, Impact, read_file};
 
 const USERS_MAX: usize = 20;
+const NOBODY: &str = "roost-probe@roost.invalid";
 /// The starts of the fields that override one of Dovecot's settings in a way that users notice.
 const SETTINGS: [&str; 7] = ["namespace", "mailbox", "mail_plugins", "mail_crypt", "sieve_", "pop3_", "acl_"];
 
@@ -38,8 +39,14 @@ impl Trial {
         Some(Self { auth, broken_files, scram: scram.collect() })
     }
 
-    pub(crate) async fn run(self) -> Vec<Finding> {
-        let users = self.try_users().await;
+    /// Adds the users whom it finds to `found`.
+    pub(crate) async fn run(self, found: &mut Vec<UserRecord>) -> Vec<Finding> {
+        let mut users = self.try_users(found).await;
+        if let Err(why) = self.auth.recipient(NOBODY, None, "lmtp").await {
+            let text = format!("mail for an unknown name is deferred, and does not bounce at once: {why}");
+            users.push(Finding::new(Impact::Note, "userdb", text));
+        }
+
         let offered = self.auth.mechanisms(true, true);
         let lost = self.scram.iter().filter(|name| !offered.contains(name)).map(|name| {
             let text = "it is not offered while any user's stored password does not support it";
@@ -49,7 +56,7 @@ impl Trial {
     }
 
     /// Returns each fault once, with the first user who has it.
-    async fn try_users(&self) -> Vec<Finding> {
+    async fn try_users(&self, found: &mut Vec<UserRecord>) -> Vec<Finding> {
         let listed = self.auth.users_in(UserRange::after("", USERS_MAX)).await;
         let cause = listed.as_ref().err().map(|why| format!(" ({why})")).unwrap_or_default();
         let users = listed.unwrap_or_default();
@@ -63,7 +70,7 @@ impl Trial {
         let mut first_users = BTreeMap::new();
         for listed in users {
             let faults = self
-                .faults(&listed.user)
+                .faults(&listed.user, found)
                 .await
                 .unwrap_or_else(|why| vec![format!("the lookup fails: {why}")]);
             for fault in faults {
@@ -73,7 +80,7 @@ impl Trial {
         first_users.into_iter().map(|(fault, user)| Finding::new(Impact::Unsupported, &user, fault)).collect()
     }
 
-    async fn faults(&self, user: &UserName) -> Result<Vec<String>, Unavailable> {
+    async fn faults(&self, user: &UserName, found: &mut Vec<UserRecord>) -> Result<Vec<String>, Unavailable> {
         let mut faults = Vec::new();
         if let Some(entry) = self.auth.login_entry(user).await?.filter(has_unenforced_restriction) {
             faults.push(format!("logins are refused: {}", entry.refusal.unwrap_or_default()));
@@ -89,6 +96,7 @@ impl Trial {
                 faults.push(format!("the field {key} is ignored, so the user gets the common setting"));
             }
         }
+        found.push(record);
         Ok(faults)
     }
 }

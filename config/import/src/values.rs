@@ -8,7 +8,33 @@ use crate::output::Put as _;
 /// Returns `None` for a value that cannot be translated.
 pub(crate) type Convert = fn(&str) -> Option<Value>;
 
+/// Reads a size or a duration as a number.
+type Measure = fn(&str) -> Option<u64>;
+
+/// Roost's keys that allow less than Dovecot's settings, each with its least and its greatest value.
+const RANGES: [(&str, Measure, &str, &str); 4] = [
+    ("limits.message_size", bytes, "1K", "2G"),
+    ("limits.imap_line", bytes, "8K", "16M"),
+    ("sieve.program_timeout", milliseconds, "100ms", "120s"),
+    ("auth.failure_delay", milliseconds, "0s", "15s"),
+];
+
 impl Importer {
+    /// Replaces each value that would keep the node from starting by the nearest that it accepts.
+    pub(crate) fn fit_ranges(&mut self) {
+        for (key, measure, least, most) in RANGES {
+            let nearest = match self.out.text_at(key).and_then(measure) {
+                // In Dovecot, a program's timeout of 0 means none.
+                Some(0) if measure(least) != Some(0) => most,
+                Some(value) if Some(value) < measure(least) => least,
+                Some(value) if Some(value) > measure(most) => most,
+                Some(_) | None => continue,
+            };
+            self.out.put(key, nearest);
+            self.note(key, format!("Dovecot's value is out of Roost's range, so it is now {nearest}"));
+        }
+    }
+
     /// Each row is Dovecot's key, Roost's key and the conversion. A value that does not convert stays behind.
     pub(crate) fn copy(&mut self, rows: &[(&str, &str, Convert)]) {
         for (from, to, convert) in rows {

@@ -7,6 +7,7 @@ mod connections;
 mod dovecot_rules;
 mod kerberos;
 mod ldap;
+mod lua_web;
 mod masters;
 mod names;
 mod passwd_files;

@@ -24,6 +24,7 @@ pub mod options;
 pub mod peer_listener;
 pub(crate) mod preflight;
 pub mod privileges;
+pub(crate) mod programs;
 mod quota_policy;
 pub mod rebuild_cluster;
 pub(crate) mod reconfigure;

@@ -17,10 +17,11 @@ use crate::delivery::global_scripts::GlobalScripts;
 use crate::delivery::run_scripts;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
-use crate::integrations::programs::script_fault;
 use crate::roster::{follower, store};
 use crate::sandbox::{AllowedPaths, Confinement};
-use crate::server::{Misconfigured, databases, follow_roster, options, peer_listener, privileges, sockets};
+use crate::server::{
+    Misconfigured, databases, follow_roster, options, peer_listener, privileges, programs, sockets,
+};
 use crate::settings::node_file::NodeFile;
 use crate::volume::startup_check;
 
@@ -53,6 +54,8 @@ pub(super) fn before_first_vote(config: &Config, keys: &Arc<KeyFiles>) -> Result
 pub(super) fn examine_settings(config: &Config, keys: &Arc<KeyFiles>) -> PreflightReport {
     let mut report = PreflightReport { warnings: config.warnings(), ..PreflightReport::default() };
     report.check_settings(config, keys);
+    // A node can serve without these, so they neither keep it from starting nor block other changes.
+    report.warnings.extend(programs::for_mail(config).iter().map(ToString::to_string));
     report
 }
 
@@ -97,7 +100,7 @@ pub(crate) fn examine(file: &NodeFile, config: &Config) -> PreflightReport {
     });
     report.record_error("", dropped);
     for (key, path) in directories {
-        report.check_path(key, path, EntryKind::Directory, AccessFlags::W_OK | AccessFlags::X_OK);
+        report.check_directory(key, path, AccessFlags::W_OK | AccessFlags::X_OK);
     }
 
     let certificates = options::tls(config, &options::node_name(config));
@@ -113,6 +116,9 @@ pub(crate) fn examine(file: &NodeFile, config: &Config) -> PreflightReport {
     report.check_helpers(config);
     report.check_sandbox(file, config);
     report.check_settings(config, &keys);
+    if config.is_full_node() {
+        report.errors.extend(programs::for_mail(config).iter().map(ToString::to_string));
+    }
     report
 }
 
@@ -128,11 +134,7 @@ impl PreflightReport {
         );
         self.record_error("", options::search::extraction_servers(config, keys).map(drop));
         self.record_error("", databases::kerberos(config, keys).map(drop));
-        for program in config.auth.post_login.iter().filter_map(|entry| entry.command.first()) {
-            self.check_path("auth.post_login", program.as_ref(), EntryKind::File, AccessFlags::X_OK);
-            let fault = script_fault(program.as_ref());
-            self.errors.extend(fault.map(|fault| format!("auth.post_login: {program} {fault}")));
-        }
+        self.errors.extend(programs::at_login(config).iter().map(ToString::to_string));
         self.record_error("", options::search::webhooks(config, keys).map(drop));
         self.record_error("", options::sending::relay_options(config, keys).map(drop));
         self.record_error("", options::sending::push(config, keys).map(drop));
@@ -149,7 +151,7 @@ impl PreflightReport {
             self.record_error("", options::dict(dict, keys).map(drop));
         }
         if let Some(global) = &config.sieve.global {
-            self.check_path("sieve.global", global, EntryKind::Directory, AccessFlags::X_OK);
+            self.check_directory("sieve.global", global, AccessFlags::X_OK);
         }
         self.check_users(config, &DiskFs::new(), keys);
     }
@@ -207,11 +209,12 @@ impl PreflightReport {
         }
     }
 
-    fn check_path(&mut self, key: &str, path: &Path, kind: EntryKind, needed: AccessFlags) {
-        let what = if kind == EntryKind::File { "a file" } else { "a directory" };
+    fn check_directory(&mut self, key: &str, path: &Path, needed: AccessFlags) {
         let problem = match (DiskFs::new().metadata(path), access(path, needed)) {
             (Err(error), _) => error.to_string(),
-            (Ok(found), _) if found.kind != kind => format!("{} is not {what}", path.display()),
+            (Ok(found), _) if found.kind != EntryKind::Directory => {
+                format!("{} is not a directory", path.display())
+            }
             (Ok(_), Err(error)) => {
                 format!("the user that the node runs as cannot use {}: {}", path.display(), error.desc())
             }

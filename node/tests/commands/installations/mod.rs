@@ -5,6 +5,8 @@ mod doveadm;
 mod fixture;
 mod folder_keys;
 mod going_back;
+mod imported_stores;
+mod imported_users;
 mod locations;
 mod moving_users;
 mod office;

@@ -1,6 +1,7 @@
 //! `roost config`: its commands, and those that need no node, which validate, print or convert a configuration.
 
 pub(crate) mod apply;
+mod first_stores;
 pub(crate) mod reload;
 mod versions;
 
@@ -8,14 +9,17 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use config::Config;
-use config_import::Impact;
+use config_import::{Finding, Impact, Imported};
+use nix::unistd::geteuid;
 use serde_json::{Value, json};
 
+use crate::accounts::homes::owners;
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
 use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::cli::output::Context;
 use crate::server::preflight::{self, PreflightReport};
+use crate::server::programs::{self, Unusable};
 use crate::server::reconfigure::follow_settings;
 use crate::server::{load_config, privileges};
 use crate::settings::node_file::NodeFile;
@@ -138,6 +142,43 @@ pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, AdminErro
     Ok(Exit::Ok)
 }
 
+/// Tries the databases, the programs and the first users' stores, with the rights that the node will have. If the process
+/// runs as root, it permanently drops that.
+fn try_as_node(imported: &mut Imported) -> Result<(), AdminError> {
+    let mut is_node = false;
+    let tried = imported.try_connections(|config| {
+        privileges::start_passwd_reader(config).map_err(std::io::Error::other)?;
+        // `config check` reports a user that does not exist.
+        let Some(user) = config.node.run_as.as_deref().and_then(|user| privileges::look_up(user).ok()) else {
+            return Ok(());
+        };
+
+        if privileges::is_root() {
+            let became = privileges::become_node(config, Some(user), || Ok(()));
+            is_node = became.is_ok();
+            // Where the right to change uids cannot be kept, the databases can still be tried.
+            return if privileges::is_root() { became.map_err(std::io::Error::other) } else { Ok(()) };
+        }
+        is_node = user.uid() == geteuid().as_raw() && owners::first_valid_uid(config).is_none();
+        Ok(())
+    })?;
+
+    let Some(tried) = tried else { return Ok(()) };
+    if !is_node {
+        let text = "the programs and the users' stores were not tried; import as root on the machine that will run the node";
+        imported.add(Finding::new(Impact::Note, "node.run_as", text));
+        return Ok(());
+    }
+
+    for Unusable { key, why } in programs::unusable(&tried.config) {
+        imported.add(Finding::new(Impact::Unsupported, key, why));
+    }
+    for finding in first_stores::preview(&tried.config, &tried.users) {
+        imported.add(finding);
+    }
+    Ok(())
+}
+
 pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, AdminError> {
     let options = config_import::ImportOptions {
         state_dir: args.state_dir.clone(),
@@ -148,18 +189,12 @@ pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, AdminError> 
     };
     let imported = config_import::import(&args.file, &options);
     let mut imported = imported.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
-    imported.try_connections(|config| {
-        privileges::start_passwd_reader(config).map_err(std::io::Error::other)?;
-        match privileges::run_as(config.node.run_as.as_deref()) {
-            Ok(Some(run_as)) => run_as.drop_privileges().map_err(std::io::Error::other),
-            // `config check` reports a user that does not exist.
-            Ok(None) | Err(_) => Ok(()),
-        }
-    })?;
+    try_as_node(&mut imported)?;
 
-    let config_import::Imported { toml, findings } = imported;
+    let Imported { toml, findings } = imported;
     if json {
-        let value = |one: &config_import::Finding| json!({ "kind": one.impact.name(), "setting": one.setting, "text": one.text });
+        let value =
+            |one: &Finding| json!({ "kind": one.impact.name(), "setting": one.setting, "text": one.text });
         print_line(format_args!(
             "{:#}",
             json!({ "toml": toml, "findings": findings.iter().map(value).collect::<Value>() })

@@ -112,16 +112,21 @@ impl Importer {
         self.out.put("mail.account_dir", pattern.as_deref().unwrap_or("{user}"));
 
         // An alias has the home of its user, and must get that user's store too.
-        let are_inside = |store: &String| {
-            let inside: BTreeSet<_> = homes
+        let holds_for_all = |store: &str, relation: fn(&str, &str, Option<&String>) -> bool| {
+            let related: BTreeSet<_> = homes
                 .iter()
-                .filter(|(home, user)| is_inside(home, store, *user))
+                .filter(|(home, user)| relation(home, store, *user))
                 .map(|(home, _)| home)
                 .collect();
-            !inside.is_empty() && homes.iter().all(|(home, _)| inside.contains(home))
+            !related.is_empty() && homes.iter().all(|(home, _)| related.contains(home))
         };
-        if let Some(store) = store.clone().filter(are_inside) {
-            location = location.map(|text| around_home(&text, &store));
+        let has_alias = |store: &str| homes.iter().any(|(home, user)| !is_store(home, store, *user));
+        if let Some(store) = store.as_deref().filter(|store| holds_for_all(store, is_inside)) {
+            location = location.map(|text| relative_to_home(&text, store, "~/.."));
+        } else if let Some(store) =
+            store.as_deref().filter(|store| holds_for_all(store, is_store) && has_alias(store))
+        {
+            location = location.map(|text| relative_to_home(&text, store, "~"));
         } else if let Some((store, parsed)) = store.zip(parsed.as_ref())
             && !is_shared
             && homes.iter().any(|(home, user)| !contains(home, &store, *user))
@@ -395,10 +400,15 @@ fn lacks_domain(home: &str) -> bool {
     account_dir(home).is_some_and(|pattern| !pattern.contains("{user}") && !pattern.contains("{domain}"))
 }
 
-/// Writes a location's store as the directory above the home.
-fn around_home(location: &str, store: &str) -> String {
+/// Writes a location's store as `relative`, which begins with `~`.
+fn relative_to_home(location: &str, store: &str, relative: &str) -> String {
     let inbox = format!("INBOX={}/", store.trim_end_matches('/'));
-    location.replacen(store, "~/..", 1).replace(&inbox, "INBOX=~/../")
+    location.replacen(store, relative, 1).replace(&inbox, &format!("INBOX={relative}/"))
+}
+
+/// Whether a user's home is that user's store.
+fn is_store(home: &str, store: &str, user: Option<&String>) -> bool {
+    path_of(home, user).zip(path_of(store, user)).is_some_and(|(home, store)| home == store)
 }
 
 /// Whether a user's home is directly inside that user's store.

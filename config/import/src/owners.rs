@@ -117,6 +117,11 @@ impl Importer {
         self.out.put("mail.owner", "userdb");
         let first = self.conf.take("first_valid_uid").and_then(|uid| uid.parse::<u32>().ok());
         self.out.put_some("mail.first_valid_uid", first);
+        for (key, default) in [("last_valid_uid", "0"), ("first_valid_gid", "1"), ("last_valid_gid", "0")] {
+            if self.conf.take(key).is_some_and(|value| value != default && value != "0") {
+                self.unsupported(key, "users beyond this limit could log in; lock them in the user database");
+            }
+        }
 
         // A passwd-file is often readable only for Dovecot's user.
         let has_files = self.userdbs().any(|entry| entry.text_at("driver") == Some("passwd-file"));

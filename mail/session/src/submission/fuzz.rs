@@ -87,6 +87,7 @@ impl Client<'_> {
             mechanisms_plain: mechanisms.clone().into(),
             mechanisms_tls: mechanisms.into(),
             host: "mx".into(),
+            greeting: None,
         };
 
         let mut login = Login::new(connection.clone(), 3);

@@ -58,7 +58,8 @@ pub fn is_host_name(text: &str) -> bool {
 impl Login {
     pub fn new(connection: Connection, failures_max: u32) -> Self {
         let mut dialogue = Dialogue::new(Arc::clone(&connection.host));
-        dialogue.reply(&format!("220 {} ESMTP Roost", connection.host));
+        let greeting = connection.greeting.as_deref().unwrap_or("Roost");
+        dialogue.reply(&format!("220 {} ESMTP {greeting}", connection.host));
         Self { dialogue, connection, awaited: Awaited::Command, host_name: None, failures_left: failures_max }
     }
 

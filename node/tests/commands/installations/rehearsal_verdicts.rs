@@ -128,6 +128,18 @@ fn an_alias_with_its_users_home_is_no_difference_unless_it_has_mail() {
 }
 
 #[test]
+fn aliases_whose_home_is_their_users_store_get_that_store() {
+    let Some(site) = Installation::plain("mail_location = maildir:@DIR@/vmail/%d/%n") else { return };
+    let names = [ADA, "info@example.org", "sales@example.org"];
+    let lines = names.map(|name| format!("{name}:{{PLAIN}}secret::::@DIR@/vmail/example.org/ada::\n"));
+    site.node.write("accounts", &lines.concat());
+    eventually("Dovecot has the names", || site.deliver(ADA, "one").starts_with("250").then_some(()));
+
+    assert!(site.import("dovecot.conf").ok().contains("location = \"maildir:~\""));
+    assert_eq!(site.rehearse(&names).ok(), "0 of 3 users would notice a difference\n");
+}
+
+#[test]
 fn the_rehearsals_own_delivery_is_no_difference_for_further_names_of_the_account() {
     let Some(site) = Installation::plain("") else { return };
     let names = [ADA, "info@example.org", "sales@example.org"];

@@ -2,16 +2,12 @@
 //! Private namespaces keep the machine unchanged, so no path, address or port is replaced. `delivery::mail_servers` tests Exim.
 
 use std::path::Path;
-use std::process::Command;
 
 use crate::delivery::mail_servers::Postfix;
-use crate::fixtures::node::{ROOST, TIMEOUT};
+use crate::fixtures::guide::{Step, commands, edit_config, follow};
 use crate::fixtures::old_server::has_tool;
 
 const GUIDE: &str = include_str!("../../../../docs/setup/first-node.md");
-const CONFIG: &str = "/etc/roost/roost.toml";
-/// Printed before each step.
-const MARK: &str = "@@ next step\n";
 
 /// A machine with the address 10.0.0.1, the package and a running Postfix. A function stands in for systemd.
 const MACHINE: &str = r#"
@@ -44,12 +40,6 @@ swaks() {
 trap 'cat /run/log >&2' EXIT
 "#;
 
-struct Step {
-    script: String,
-    /// Pieces of the output, in their order.
-    shown: Vec<&'static str>,
-}
-
 fn steps() -> Vec<Step> {
     let (numbered, _) = GUIDE.split_once("\n## A node that stays alone").unwrap();
     let (before_exim, rest) = numbered.split_once("\n### Exim").unwrap();
@@ -70,40 +60,6 @@ fn steps() -> Vec<Step> {
     steps
 }
 
-fn commands(session: &'static str) -> Vec<Step> {
-    let mut steps: Vec<Step> = Vec::new();
-    for line in session.lines() {
-        if let Some(command) = line.strip_prefix("# ") {
-            steps.push(Step { script: command.to_owned(), shown: Vec::new() });
-            continue;
-        }
-
-        let step = steps.last_mut().unwrap();
-        if step.script.ends_with('\\') {
-            step.script = format!("{}\n{line}", step.script);
-        } else {
-            step.shown.extend(line.split("..."));
-        }
-    }
-    steps
-}
-
-/// A script that puts each line into its section, in place of a line with the same key.
-fn edit_config(keys: &str) -> String {
-    let mut script = String::new();
-    let mut section = "";
-    for line in keys.lines() {
-        if let Some((key, _)) = line.split_once(" = ") {
-            script += &format!("sed -i '/^\\[{section}]/,/^\\[/{{/^{key} = /d}}' {CONFIG}\n");
-            script += &format!("sed -i '/^\\[{section}]/a {line}' {CONFIG}\n");
-        } else if line.starts_with('[') {
-            section = line.trim_matches(['[', ']']);
-            script += &format!("grep -qxF '{line}' {CONFIG} || echo '{line}' >> {CONFIG}\n");
-        }
-    }
-    script
-}
-
 #[test]
 fn the_guide_leads_to_a_node_that_takes_and_serves_mail() {
     let tools = ["/usr/bin/swaks", "/usr/bin/curl", "/usr/bin/openssl", "/usr/bin/ip"];
@@ -114,27 +70,5 @@ fn the_guide_leads_to_a_node_that_takes_and_serves_mail() {
         return testkit::skip_unsupported("this kernel has no IPv6");
     }
 
-    let steps = steps();
-    let mut script = MACHINE.to_owned();
-    for step in &steps {
-        script += &format!("printf '{MARK}'\necho secret | {{ {}\n}} 2>&1\n", step.script);
-    }
-
-    // Without a terminal, the commands read the password from their input.
-    let mut command = Command::new("setsid");
-    command.args(["--wait", "timeout", "--signal=KILL", &TIMEOUT.as_secs().to_string()]);
-    command.args(["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-    command.args(["sh", "-ec", &script]).current_dir(env!("CARGO_MANIFEST_DIR"));
-    command.env_clear().env("PATH", "/run/bin:/usr/sbin:/usr/bin").env("ROOST", ROOST);
-
-    let ran = command.output().unwrap();
-    let printed = String::from_utf8_lossy(&ran.stdout);
-    assert!(ran.status.success(), "{printed}\n{}", String::from_utf8_lossy(&ran.stderr));
-
-    let outputs: Vec<&str> = printed.split(MARK).skip(1).collect();
-    assert_eq!(outputs.len(), steps.len());
-    for (step, output) in steps.iter().zip(outputs) {
-        let rest = step.shown.iter().try_fold(output, |rest, piece| Some(rest.split_once(piece)?.1));
-        assert!(rest.is_some(), "`{}` prints {output:?}, and the guide shows {:?}", step.script, step.shown);
-    }
+    follow(MACHINE, &steps());
 }

@@ -111,22 +111,10 @@ impl Importer {
         }
         self.out.put("mail.account_dir", pattern.as_deref().unwrap_or("{user}"));
 
-        // An alias has the home of its user, and must get that user's store too.
-        let holds_for_all = |store: &str, relation: fn(&str, &str, Option<&String>) -> bool| {
-            let related: BTreeSet<_> = homes
-                .iter()
-                .filter(|(home, user)| relation(home, store, *user))
-                .map(|(home, _)| home)
-                .collect();
-            !related.is_empty() && homes.iter().all(|(home, _)| related.contains(home))
-        };
-        let has_alias = |store: &str| homes.iter().any(|(home, user)| !is_store(home, store, *user));
-        if let Some(store) = store.as_deref().filter(|store| holds_for_all(store, is_inside)) {
-            location = location.map(|text| relative_to_home(&text, store, "~/.."));
-        } else if let Some(store) =
-            store.as_deref().filter(|store| holds_for_all(store, is_store) && has_alias(store))
+        if let Some(store) = &store
+            && let Some(relative) = store_from_home(&homes, store)
         {
-            location = location.map(|text| relative_to_home(&text, store, "~"));
+            location = location.map(|text| relative_to_home(&text, store, relative));
         } else if let Some((store, parsed)) = store.zip(parsed.as_ref())
             && !is_shared
             && homes.iter().any(|(home, user)| !contains(home, &store, *user))
@@ -398,6 +386,21 @@ fn account_dir(home: &str) -> Option<String> {
 /// Whether a home depends on the user's local part alone.
 fn lacks_domain(home: &str) -> bool {
     account_dir(home).is_some_and(|pattern| !pattern.contains("{user}") && !pattern.contains("{domain}"))
+}
+
+/// An alias has the home of its user, and must get that user's store too. Returns the store as seen from each home.
+fn store_from_home(homes: &[(&String, Option<&String>)], store: &str) -> Option<&'static str> {
+    let holds_for_all = |relation: fn(&str, &str, Option<&String>) -> bool| {
+        let related: BTreeSet<_> =
+            homes.iter().filter(|(home, user)| relation(home, store, *user)).map(|(home, _)| home).collect();
+        !related.is_empty() && homes.iter().all(|(home, _)| related.contains(home))
+    };
+    if holds_for_all(is_inside) {
+        return Some("~/..");
+    }
+
+    let has_alias = homes.iter().any(|(home, user)| !is_store(home, store, *user));
+    (has_alias && holds_for_all(is_store)).then_some("~")
 }
 
 /// Writes a location's store as `relative`, which begins with `~`.

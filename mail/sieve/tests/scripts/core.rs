@@ -152,6 +152,7 @@ fn latin_1_scripts_still_find_their_folders() {
     let text = mail("Subject: Viele Grüße");
     let mail = sieve::Mail { octets: text.as_bytes(), size: 1 };
     let delivery = sieve::Delivery {
+        original_recipient: None,
         sender: "",
         recipient: "a@b",
         delimiter: "",

@@ -141,6 +141,11 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         bail!(missing);
     }
     ensure!(arguments.rounds > 0, "--rounds must be at least 1");
+
+    for target in bounds::stated(only) {
+        println!("Target: {target}\n");
+    }
+
     if only.starts_with(cluster::NAME) {
         let stores = Stores::open(&arguments.data)?;
         return cluster::measure(stores.path(), only, arguments.rounds, arguments.messages);
@@ -241,7 +246,7 @@ fn compare(arguments: &Arguments, only: &str, scale: Scale) -> anyhow::Result<()
             write(out, &results, arguments.out.is_none())?;
         }
     }
-    print!("{}", markdown::page(&results)?);
+    print!("{}", markdown::terminal(&results)?);
     if only.is_empty() && !arguments.quick { measure_growth(arguments, only, &stores) } else { Ok(()) }
 }
 
@@ -295,14 +300,17 @@ fn write(out: &Path, results: &Results, is_latest: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The names and contents of the report and its charts.
-fn report_files(results: &Results) -> anyhow::Result<[(&'static str, String); 3]> {
-    let wall = chart::of_loads(results, |cost| cost.wall_ms.told);
-    let processor = chart::of_loads(results, |cost| cost.processor_ms.told);
+/// The names and contents of the report's pages and charts.
+fn report_files(results: &Results) -> anyhow::Result<[(&'static str, String); 4]> {
+    let results = markdown::without_repeats(results);
+    let wall = chart::of_loads(&results, |cost| cost.wall_ms.told);
+    let processor = chart::of_loads(&results, |cost| cost.processor_ms.told);
+
     Ok([
-        ("README.md", markdown::page(results)?),
-        ("wall.svg", chart::svg("Time of an operation, as a share of Dovecot's", &wall)?),
-        ("processor.svg", chart::svg("Processor time of an operation, as a share of Dovecot's", &processor)?),
+        ("README.md", markdown::overview(&results)?),
+        ("one-server.md", markdown::details(&results)?),
+        ("wall.svg", chart::svg("Time of an operation: the ratio of Roost to Dovecot", &wall)?),
+        ("processor.svg", chart::svg("CPU time of an operation: the ratio of Roost to Dovecot", &processor)?),
     ])
 }
 
@@ -310,10 +318,44 @@ fn report_files(results: &Results) -> anyhow::Result<[(&'static str, String); 3]
 mod tests {
     use super::*;
 
+    fn root() -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    }
+
+    fn recorded() -> Results {
+        Results::read(&root().join(OUT).join("results.json")).unwrap().unwrap()
+    }
+
+    #[test]
+    fn only_the_terminal_shows_the_targets() {
+        let results = recorded();
+
+        let printed = markdown::terminal(&results).unwrap();
+        for verdict in bounds::evaluate(&results) {
+            assert!(printed.contains(verdict.bound), "{printed}");
+        }
+
+        for (name, text) in report_files(&results).unwrap() {
+            assert!(!text.to_lowercase().contains("target"), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_step_is_left_out_only_if_another_load_repeats_it() {
+        let mut results = recorded();
+        results.loads.retain(|one| one.load != "adoption");
+
+        let shown = markdown::without_repeats(&results);
+
+        assert!(shown.row("mailbox-maildir", "one delivery").is_none());
+        assert!(shown.row("mailbox-mdbox", "one delivery").is_some());
+        assert!(shown.row("mailbox-maildir", "first open, no index").is_some());
+    }
+
     #[test]
     fn the_docs_show_the_recorded_results() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let results = Results::read(&root.join(OUT).join("results.json")).unwrap().unwrap();
+        let root = root();
+        let results = recorded();
         let readme =
             markdown::update_readme(&fs::read_to_string(root.join(README)).unwrap(), &results).unwrap();
         let files = report_files(&results).unwrap().map(|(name, text)| (root.join(OUT).join(name), text));

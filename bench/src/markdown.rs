@@ -1,4 +1,4 @@
-//! Renders results as Markdown tables for `docs/bench` and the README.
+//! Renders results as Markdown, for `docs/bench`, the README and the terminal.
 
 use std::fmt::Write as _;
 
@@ -34,38 +34,133 @@ const HEADLINES: [Headline; 3] = [
     },
     Headline {
         title: "Time for the first open of a large existing mailbox",
-        load: "mailbox-maildir",
-        step: "first open, no index",
+        load: "adoption",
+        step: "adoption",
         figure: |cost| cost.wall_ms,
     },
 ];
 
-/// Renders the full report.
-pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
-    let mut text = format!("# Roost beside Dovecot\n\n{}\n\n{}", conditions(&results.machine), METHODOLOGY);
-    text.push_str("\n## Targets\n\n");
-    text.push_str(&bounds(results)?);
-    text.push_str("\n[Where Roost is slower](slower.md) explains the missed targets. Accounts that are rarely used, as most are, ");
-    text.push_str("have [their own page](accounts.md).\n");
-    text.push_str("\n![Roost's share of Dovecot's time](wall.svg)\n\n![Roost's share of Dovecot's processor time](processor.svg)\n");
-    text.push_str(RELATED_LOADS);
-    for load in &results.loads {
-        text.push_str(&table(load)?);
+/// The title, load and step of each row in the overview's table.
+const SUMMARY: [(&str, &str, &str); 10] = [
+    ("A delivery, with 10 connections at once", "delivery-maildir", "10 connections"),
+    ("An IMAP command in a mixed load", "mixed-maildir", "8 sessions"),
+    ("A download of 1 MB over TLS", "download-maildir", "download of 1 MB"),
+    ("Login, SELECT and IDLE", "idle", "an idle session"),
+    ("Large mailbox: FETCH of all flags, repeated", "mailbox-maildir", "FETCH FLAGS, warm"),
+    ("Large mailbox: SEARCH by subject, repeated", "mailbox-maildir", "SEARCH SUBJECT, warm"),
+    ("Large mailbox: SEARCH in bodies, without an index", "mailbox-maildir", "SEARCH BODY"),
+    ("Large mailbox: STORE of one flag", "large-and-small", "STORE in the large one"),
+    ("Large mailbox: a delivery", "large-and-small", "delivery to the large one"),
+    ("Large mailbox: the first open after a switch from Dovecot", "adoption", "adoption"),
+];
+
+/// Steps of `mailbox-maildir`, each with the load that measures the same operation more closely.
+const REPEATED: [(&str, &str); 3] = [
+    ("first open, no index", "adoption"),
+    ("STORE of one flag", "large-and-small"),
+    ("one delivery", "large-and-small"),
+];
+
+const INTRODUCTION: &str = "\
+# Roost beside Dovecot
+
+These pages show what the same work costs in Roost and in Dovecot. This one compares single servers with Maildir on a
+local disk, for accounts that are in use. Roost needs less time and CPU for most operations. The main exception is the
+first open of an existing mailbox, when Roost reads every message once.
+
+The figures are medians for one operation. *Time* is what the client waits, and *CPU* is the processor time of all the
+server's processes. A *ratio* is Roost's figure divided by Dovecot's, so Roost is ahead where it is below 1. A large
+mailbox has at least 200,000 messages.
+";
+
+const FURTHER_PAGES: &str = "\
+[One server](one-server.md) has the method, the command, the exact sizes and all figures, also for mdbox.
+
+## Other measurements
+
+- [Where Roost is slower](slower.md) lists the loads on which another server wins, and what you can do about them.
+- [Many accounts](accounts.md) covers accounts that are rarely used, as most are at a provider, and sites with a
+  million of them.
+- [A cluster](cluster.md) compares three nodes with three Dovecots, and shows what more nodes cost.
+- [Replication, NFS and JMAP](comparisons.md) compares Roost with Dovecot's replicator, with two Dovecots on one NFS
+  volume, and with Cyrus.
+- [Features and bystanders](features.md) covers user databases, encryption and attachments, and what one user's trouble
+  or a crashed node costs the others.
+
+To turn these figures into hardware, see [Sizing](../setup/sizing.md).
+
+## Charts
+
+The charts show each operation of [the single-server loads](one-server.md) on a logarithmic scale. A green bar to the
+left means that Roost needs less than Dovecot, and a red bar to the right that it needs more. *Cold* is after a restart
+without the server's header cache, and *warm* is a repeated command.
+
+![The ratio of Roost's time to Dovecot's, for each operation](wall.svg)
+
+![The ratio of Roost's CPU time to Dovecot's, for each operation](processor.svg)
+";
+
+const METHOD: &str = "\
+This command repeats the measurement, with a `release` build and mailboxes of at most 200,000 messages:
+
+```sh
+cargo xtask bench --messages 200000 --rounds 3 --out docs/bench
+```
+
+Both servers get the same messages and are measured in alternating rounds. Dovecot is tuned as its manual advises, with
+process reuse and hibernation. Both servers sync before they acknowledge (`mail_fsync = always`). Each load is a run of
+its own, and the machine's speed varies between runs, so compare figures only within a load.
+
+- *Time* is what the client waits, and *CPU* is the processor time of all the server's processes. Both are medians, with
+  the lowest and highest round in brackets. A *ratio* is Roost's median divided by Dovecot's.
+- *Syncs*, *file calls* (other system calls on files) and *peak memory* come from a separate run. Roost's syncs include
+  those in `state_dir`, which are also listed separately: they are periodic, and no client waits for them.
+- A *cold* server has just restarted without its header cache, and a *warm* one has run the same command before. The
+  kernel's page cache is warm in both cases.
+
+For a large Maildir, the first open is under `adoption`, and a STORE and a delivery are under `large-and-small`.
+";
+
+/// Returns `results` without the steps that another of its loads repeats, so that the manual has one figure for
+/// each operation.
+pub(crate) fn without_repeats(results: &Results) -> Results {
+    let is_measured = |name: &str| results.loads.iter().any(|one| one.load == name);
+    let is_repeated = |row: &Row| REPEATED.iter().any(|(step, load)| row.step == *step && is_measured(load));
+
+    let mut shown = results.clone();
+    if let Some(mailbox) = shown.loads.iter_mut().find(|one| one.load == "mailbox-maildir") {
+        mailbox.rows.retain(|row| !is_repeated(row));
     }
+    shown
+}
+
+/// Renders the first page of the measurements, with one table and the charts.
+pub(crate) fn overview(results: &Results) -> Result<String, std::fmt::Error> {
+    let mut text = format!("{INTRODUCTION}\n{TIMES_HEAD}");
+    for (title, load, step) in SUMMARY {
+        if let Some(row) = results.row(load, step) {
+            writeln!(text, "| {title} | {} |", times(row, |figure| short(figure.told)))?;
+        }
+    }
+
+    write!(text, "\n{}\n\n{FURTHER_PAGES}", conditions(&results.machine))?;
     Ok(text)
 }
 
-const METHODOLOGY: &str = "Both servers get the same messages and are measured in alternating rounds. Figures are medians, with the \
-    lowest and highest round in brackets. *Processor* is the CPU time of all the server's processes. Syncs, file \
-    calls and peak memory come from a separate run. Roost's syncs include those in `state_dir`, which are also \
-    listed separately: they are periodic, and no client waits for them. Dovecot is tuned as its manual advises, \
-    with process reuse and hibernation. Both servers sync before they acknowledge (`mail_fsync = always`). To \
-    repeat the measurement, with mailboxes of at most 200,000 messages:\n\n    \
-    cargo xtask bench --messages 200000 --rounds 3 --out docs/bench\n";
+/// Renders the page with the method and all figures.
+pub(crate) fn details(results: &Results) -> Result<String, std::fmt::Error> {
+    Ok(format!(
+        "# One server\n\nThis page has all figures behind [the comparison with Dovecot](README.md).\n\n\
+         ## Method\n\n{}\n\n{METHOD}{}",
+        conditions(&results.machine),
+        tables(results)?
+    ))
+}
 
-const RELATED_LOADS: &str = "\nEach load below is a run of its own, and the machine's speed varies between runs, so compare figures only within \
-    a load. Two loads resemble steps of `mailbox-maildir`. Its first open finds a Maildir without `dovecot-uidlist`, while `adoption` finds one \
-    with it, as after a switch from Dovecot. `large-and-small` repeats its STORE and its delivery, to compare them with those in a small mailbox.\n";
+/// Renders what a run prints. Unlike the manual, it says whether the targets are met.
+pub(crate) fn terminal(results: &Results) -> Result<String, std::fmt::Error> {
+    Ok(format!("{}\n{}\n## Targets\n\n{}", conditions(&results.machine), tables(results)?, bounds(results)?))
+}
 
 /// Returns `readme` with its generated section replaced by `results`.
 pub(crate) fn update_readme(readme: &str, results: &Results) -> anyhow::Result<String> {
@@ -92,8 +187,9 @@ pub(crate) fn update_readme(readme: &str, results: &Results) -> anyhow::Result<S
 fn conditions(machine: &Machine) -> String {
     let Machine { processors, model, memory_gib, kernel, filesystem, sync_ms, dovecot, roost } = machine;
     format!(
-        "{roost} beside Dovecot {dovecot} on {processors} processors ({model}), {memory_gib} GiB, Linux {kernel}, {filesystem} on a disk \
-         that syncs a block in {sync_ms:.2} ms."
+        "The figures are for `{roost}` and Dovecot {dovecot}. The machine had {processors} processors\n\
+         ({model}), {memory_gib} GiB of memory, Linux {kernel}, and {filesystem} on a disk that syncs a\n\
+         block in {sync_ms:.2} ms."
     )
 }
 
@@ -106,7 +202,7 @@ fn bounds(results: &Results) -> Result<String, std::fmt::Error> {
             .map_or(("–".to_owned(), ""), |(value, place)| (short(*value), place.as_str()));
         let word = match verdict.is_met() {
             Some(true) => "met",
-            Some(false) => "**missed**",
+            Some(false) => "missed",
             None => "not measured",
         };
         let place = if place.is_empty() { String::new() } else { format!(" ({place})") };
@@ -115,47 +211,58 @@ fn bounds(results: &Results) -> Result<String, std::fmt::Error> {
     Ok(text)
 }
 
-fn table(load: &LoadResult) -> Result<String, std::fmt::Error> {
+fn tables(results: &Results) -> Result<String, std::fmt::Error> {
+    results.loads.iter().map(section).collect()
+}
+
+fn section(load: &LoadResult) -> Result<String, std::fmt::Error> {
     let LoadResult { load: name, about, when, load_average: [before, after], rows } = load;
     let mut text = format!(
-        "\n## {name}\n\n{about}. {when} UTC, load average {before:.1} before and {after:.1} after.\n\n"
+        "\n## {name}\n\n{about}.\n\
+         Measured on {when} UTC, with a load average of {before:.1} before and {after:.1} after.\n\n{TIMES_HEAD}"
     );
-    text.push_str(
-        "| | Dovecot | Roost | share | processor: Dovecot | Roost | share |\n|---|---|---|---|---|---|---|\n",
-    );
-    for Row { step, dovecot, roost } in rows {
-        write!(text, "| {step} ")?;
-        for of in [|cost: &Cost| cost.wall_ms, |cost: &Cost| cost.processor_ms] {
-            let (theirs, ours) = (of(dovecot), of(roost));
-            // There is no ratio if Dovecot's time was below the clock's resolution.
-            let share = if theirs.told > 0.0 { short(ours.told / theirs.told) } else { "–".to_owned() };
-            write!(text, "| {} | {} | {share} ", ms(theirs), ms(ours))?;
-        }
-        text.push_str("|\n");
+    for row in rows {
+        writeln!(text, "| {} | {} |", row.step, times(row, range))?;
     }
-    text.push_str("\n| | syncs: Dovecot | Roost | of these in `state_dir` | file calls: Dovecot | Roost | peak memory: Dovecot | Roost |\n|---|---|---|---|---|---|---|---|\n");
-    for Row { step, dovecot, roost } in rows {
-        let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), short);
-        let mib =
-            |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| format!("{value:.0} MiB"));
-        let calls = [dovecot.syncs, roost.syncs, roost.coordination_syncs, dovecot.files, roost.files]
-            .map(cell)
-            .join(" | ");
-        writeln!(text, "| {step} | {calls} | {} | {} |", mib(dovecot.peak_mib), mib(roost.peak_mib))?;
-        if let (Some(theirs), Some(ours)) = (dovecot.held_kib, roost.held_kib) {
-            writeln!(
-                text,
-                "\nMemory per session: Dovecot {} KiB, Roost {} KiB.",
-                range(theirs),
-                range(ours)
-            )?;
-        }
+
+    let traced: String = rows.iter().filter_map(counts).collect();
+    if !traced.is_empty() {
+        write!(text, "\n{COUNTS_HEAD}{traced}")?;
+    }
+
+    for (theirs, ours) in rows.iter().filter_map(|row| row.dovecot.held_kib.zip(row.roost.held_kib)) {
+        writeln!(
+            text,
+            "\nA session takes {} KiB in Dovecot, and {} KiB in Roost.",
+            range(theirs),
+            range(ours)
+        )?;
     }
     Ok(text)
 }
 
-fn ms(figure: Figure) -> String {
-    format!("{} ms", range(figure))
+const TIMES_HEAD: &str = "| Operation | Time, ms: Dovecot | Roost | Ratio | CPU, ms: Dovecot | Roost | Ratio |\n\
+    |---|--:|--:|--:|--:|--:|--:|\n";
+
+/// The cells below [`TIMES_HEAD`], after the first.
+fn times(Row { dovecot, roost, .. }: &Row, show: fn(Figure) -> String) -> String {
+    let cells = |(theirs, ours): (Figure, Figure)| {
+        // There is no ratio if Dovecot's time was below the clock's resolution.
+        let ratio = if theirs.told > 0.0 { short(ours.told / theirs.told) } else { "–".to_owned() };
+        format!("{} | {} | {ratio}", show(theirs), show(ours))
+    };
+    [(dovecot.wall_ms, roost.wall_ms), (dovecot.processor_ms, roost.processor_ms)].map(cells).join(" | ")
+}
+
+const COUNTS_HEAD: &str = "| Operation | Syncs: Dovecot | Roost | Of these in `state_dir` | File calls: Dovecot | Roost \
+    | Peak memory, MiB: Dovecot | Roost |\n|---|--:|--:|--:|--:|--:|--:|--:|\n";
+
+/// The line below [`COUNTS_HEAD`], or `None` for a step that was not traced.
+fn counts(Row { step, dovecot, roost }: &Row) -> Option<String> {
+    let memory = format!("{:.0} | {:.0}", dovecot.peak_mib?, roost.peak_mib?);
+    let calls = [dovecot.syncs, roost.syncs, roost.coordination_syncs, dovecot.files, roost.files]
+        .map(|value| value.map_or_else(|| "–".to_owned(), short));
+    Some(format!("| {step} | {} | {memory} |\n", calls.join(" | ")))
 }
 
 fn range(Figure { told, low, high }: Figure) -> String {
@@ -163,7 +270,7 @@ fn range(Figure { told, low, high }: Figure) -> String {
 }
 
 /// Rounds to about three digits, which already exceeds the precision of the measurements.
-fn short(value: f64) -> String {
+pub(crate) fn short(value: f64) -> String {
     match value {
         value if value >= 100.0 => format!("{value:.0}"),
         value if value >= 10.0 => format!("{value:.1}"),

@@ -28,10 +28,12 @@ fn measure(load: &str, steps: &[&str]) -> anyhow::Result<()> {
     let reply =
         format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{reply}");
-    let page = std::fs::read_to_string(out.join("README.md"))?;
+    let page = std::fs::read_to_string(out.join("one-server.md"))?;
     for step in steps {
         assert!(page.contains(&format!("| {step} |")), "no {step} in {page}");
     }
+    assert!(reply.contains("## Targets"), "{reply}");
+    assert!(std::fs::read_to_string(out.join("README.md"))?.contains("(one-server.md)"));
     assert!(std::fs::read_to_string(out.join("wall.svg"))?.ends_with("</svg>\n"));
     Ok(())
 }

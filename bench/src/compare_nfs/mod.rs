@@ -155,7 +155,7 @@ fn median(mut rates: Vec<f64>) -> f64 {
 }
 
 fn table(counted: &[ActionCounts], speeds: &[Speed]) -> anyhow::Result<String> {
-    let mut output = "| NFS operations | Dovecot | Roost | share |\n|---|---|---|---|\n".to_owned();
+    let mut output = "| NFS operations | Dovecot | Roost | ratio |\n|---|---|---|---|\n".to_owned();
     let mut row = |name: &str, figures: [f64; 2]| {
         let [dovecot, roost] = figures;
         writeln!(output, "| {name} | {dovecot:.1} | {roost:.1} | {:.2} |", roost / dovecot.max(0.1))

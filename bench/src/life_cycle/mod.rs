@@ -81,7 +81,7 @@ struct Subject {
 pub(crate) fn measure(place: &Path, messages_max: Option<u64>, out: Option<&Path>) -> Result<()> {
     let accounts = usize::try_from(messages_max.unwrap_or(u64::MAX) / MESSAGES)?.clamp(1, ACCOUNTS);
     println!(
-        "| Format | Use | Dovecot: CPU, ms | Roost | Share | Dovecot: file calls | Roost | Dovecot: syncs | Roost | \
+        "| Format | Use | Dovecot: CPU, ms | Roost | Ratio | Dovecot: file calls | Roost | Dovecot: syncs | Roost | \
          Dovecot: files created | Roost | Dovecot: KiB written | Roost |\n|---|---|{}",
         "--:|".repeat(11)
     );
@@ -117,7 +117,7 @@ pub(crate) fn measure(place: &Path, messages_max: Option<u64>, out: Option<&Path
     if let Some(out) = out {
         fs::write(
             out.join("life-cycle.svg"),
-            chart::svg("One use of an account, as a share of Dovecot's", &groups)?,
+            chart::svg("One use of an account: the ratio of Roost to Dovecot", &groups)?,
         )?;
     }
     Ok(())

@@ -29,7 +29,7 @@ struct Size {
 }
 
 pub(crate) fn measure(stores: &Stores) -> Result<()> {
-    println!("| Messages | Use | Dovecot: CPU, ms | Roost | Share |\n|--:|---|--:|--:|--:|");
+    println!("| Messages | Use | Dovecot: CPU, ms | Roost | Ratio |\n|--:|---|--:|--:|--:|");
     for size in SIZES {
         let [dovecot, roost] = BOTH.map(|kind| start(kind, stores, size));
         let mut subjects = [dovecot?, roost?];

@@ -8,12 +8,12 @@ const RECOVERY: &str = include_str!("../../../../docs/recover/backup-and-restore
 const FILE_BACKUPS: &str = include_str!("../../../../docs/recover/file-backups.md");
 const LOST_STATE: &str = include_str!("../../../../docs/recover/lost-state.md");
 
-/// The indented `roost` commands of a section. A test fails if the section gains or loses one.
+/// The `roost` commands after a prompt in a section. A test fails if the section gains or loses one.
 #[track_caller]
 fn commands<const N: usize>(page: &'static str, heading: &str) -> [&'static str; N] {
     let (_, rest) = page.split_once(&format!("## {heading}\n")).unwrap();
-    let typed = rest.split("\n## ").next().unwrap().lines().filter(|line| line.starts_with("    "));
-    typed.filter_map(|line| line.trim().strip_prefix("roost ")).collect::<Vec<_>>().try_into().unwrap()
+    let typed = rest.split("\n## ").next().unwrap().lines();
+    typed.filter_map(|line| Some(line.split_once("# roost ")?.1)).collect::<Vec<_>>().try_into().unwrap()
 }
 
 fn run(node: &Node, command: &str) -> CliOutput {

@@ -8,7 +8,7 @@ use crate::fixtures::clock::FakeWallClock;
 use crate::fixtures::node::{ADA, Node, eventually};
 use crate::fixtures::pair::{Pair, pair};
 
-const WATCHING: &str = include_str!("../../../../docs/operate/watching-two-sites.md");
+const HEALTH: &str = include_str!("../../../../docs/reference/health.md");
 const HOUR: Duration = Duration::from_secs(3600);
 
 impl Node {
@@ -16,10 +16,7 @@ impl Node {
     /// table.
     #[track_caller]
     pub(crate) fn alarms(&self, words: &str) -> Vec<String> {
-        assert!(
-            WATCHING.contains(&format!("\n| {words} |")),
-            "docs/operate/watching-two-sites.md lacks: {words}"
-        );
+        assert!(HEALTH.contains(&format!("\n| {words} |")), "docs/reference/health.md lacks: {words}");
         self.log().lines().filter(|line| line.contains(words)).map(str::to_owned).collect()
     }
 

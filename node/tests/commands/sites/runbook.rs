@@ -15,15 +15,14 @@ use crate::fixtures::pair::{Pair, pair};
 /// Minimum number of messages acknowledged before the site is lost.
 const ACKED_BEFORE_LOSS: usize = 30;
 
-/// Returns the commands in a section of the runbook, in order. They are the indented lines that start with
-/// `roost`.
+/// Returns the commands in a section of the runbook, in order. They are the lines with `roost` after a
+/// prompt.
 fn commands(section: &str) -> Vec<Vec<String>> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/recover/when-a-site-is-lost.md");
     let text = std::fs::read_to_string(path).unwrap();
     let (_, rest) = text.split_once(&format!("## {section}\n")).unwrap();
     let section = rest.split("\n## ").next().unwrap();
-    let typed = section.lines().filter(|line| line.starts_with("    "));
-    let typed = typed.filter_map(|line| line.trim().strip_prefix("roost "));
+    let typed = section.lines().filter_map(|line| Some(line.split_once("# roost ")?.1));
     typed.map(|words| words.split_whitespace().map(str::to_owned).collect()).collect()
 }
 

@@ -13,6 +13,8 @@ const DEMO: &str = "cargo run -- demo";
 const SERVER: &str = "target/debug/roost";
 const DEMO_DIR: &str = "/tmp/roost-demo";
 const READY_WITHIN: Duration = Duration::from_secs(120);
+/// The commands wait for conditions.
+const SCRIPT_SECONDS_MAX: &str = "240";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// External programs that the README's commands need.
 const TOOLS: &[&str] = &["curl"];
@@ -41,7 +43,10 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let mut running = ReadmeDemo(Command::new("sh").args(["-c", &demo]).current_dir(root).spawn()?);
     running.wait_for(&directory.join("demo.json"))?;
     let script = ours(&script.join("\n"));
-    let status = Command::new("sh").args(["-eux", "-c", &script]).current_dir(root).status()?;
+    let status = Command::new("timeout")
+        .args([SCRIPT_SECONDS_MAX, "sh", "-eux", "-c", &script])
+        .current_dir(root)
+        .status()?;
     drop(running);
     std::fs::remove_dir_all(&directory).context("cannot remove the demo's directory")?;
     if !status.success() {

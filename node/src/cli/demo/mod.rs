@@ -12,6 +12,7 @@ mod mail;
 mod mta;
 mod node;
 mod ports;
+mod tour;
 
 use std::path::PathBuf;
 
@@ -221,15 +222,8 @@ fn connection_details(demo: &Demo, directory: &Directory) -> String {
         ));
     }
 
-    if let [a, b] = &demo.sites[..]
-        && let Some(node) = b.nodes.first()
-    {
-        let command = format!("roost --config {} replication", node.config);
-        text.push_str(&format!(
-            "\nThe link between the sites\n  cut it:  {command} pause {0}\n  heal it: {command} resume {0}\n",
-            a.name
-        ));
-    }
+    let program = std::env::current_exe().unwrap_or_else(|_| "roost".into());
+    text.push_str(&tour::text(&tour::quoted(&program), &tour::quoted(&directory.path)));
 
     let path = directory.path.display();
     text.push_str(&format!(

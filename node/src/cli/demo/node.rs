@@ -1,9 +1,13 @@
 //! Starts, watches and stops one demo node as a child process.
 
 use std::io;
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
+use nfs_compat::DiskFs;
+use nfs_compat::publish::publish;
+use nix::libc::SIGKILL;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::signal::unix::{SignalKind, signal};
@@ -55,6 +59,8 @@ impl Node {
         })?;
         let roost = Command::new(std::env::current_exe()?);
         let child = ChildNode::start(roost, &layout.config, &Audience::Everybody, log)?;
+        let directory = layout.config.parent().unwrap_or(&layout.config);
+        publish(&DiskFs::new(), directory, "pid", format!("{}\n", child.pid()).as_bytes())?;
 
         let addresses = Addresses {
             site: layout.site,
@@ -90,6 +96,11 @@ impl Node {
     /// Waits for the node to exit unexpectedly, and returns an error with the end of its log.
     pub(super) async fn ended(&mut self) -> AdminError {
         let how = match self.wait_for_exit().await {
+            // The tour does this, and the log would say nothing about it.
+            Ok(status) if status.signal() == Some(SIGKILL) => {
+                let Addresses { site, id, .. } = self.addresses;
+                return AdminError::new(ErrorKind::Software, format!("node {site}{id} was killed."));
+            }
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),
         };

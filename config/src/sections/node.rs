@@ -29,7 +29,7 @@ section! {
         /// Name shown in logs and to other nodes. Defaults to the site name followed by the node ID.
         #[key(copied = Copied::Never, edge = Used, arbiter = Used)]
         name: Option<String> = None,
-        /// This node's relative share of the site's accounts, 1 to 1000. A node with weight 200 owns twice as
+        /// This node's relative weight in the distribution of the site's accounts, 1 to 1000. A node with weight 200 owns twice as
         /// many as a node with weight 100.
         #[key(copied = Copied::Never, edge = Ignored, arbiter = Ignored)]
         weight: u16 = 100,

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Every report has all four parts. A failed operation that will be retried is not a [`Healed`].
-//! - The kind names match `docs/recover/healing.md`, and operators' alerts depend on them.
+//! - The kind names match `docs/reference/health.md`, and operators' alerts depend on them.
 
 use std::fmt;
 

@@ -79,7 +79,10 @@ fn audit(command: &Command, arguments: &[String]) {
         return;
     }
 
-    let matches = cli::definitions().no_binary_name(true).try_get_matches_from(arguments).unwrap_or_default();
+    let matches = <cli::Cli as clap::CommandFactory>::command()
+        .no_binary_name(true)
+        .try_get_matches_from(arguments)
+        .unwrap_or_default();
     let levels: Vec<_> =
         std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand()).collect();
     let user = match command.target() {

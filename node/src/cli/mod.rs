@@ -17,6 +17,7 @@ pub(crate) mod exit;
 mod fields;
 pub(crate) mod forward;
 pub mod handler;
+mod help;
 pub(crate) mod json_merge;
 pub(crate) mod op_format;
 mod output;
@@ -41,7 +42,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind::{DisplayHelp, DisplayVersion};
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches as _, Parser, Subcommand};
 
 use crate::admin::{AdminError, ErrorKind};
 use crate::server::rebuild_cluster::Purpose;
@@ -64,9 +65,9 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 success, 1 a check found a problem, 64 usage error, 65 damaged data or impossible \
- request, 67 no such user, 68 no such mailbox, message or node, 70 internal error, 73 cannot \
- create, 74 I/O error, 75 try again, 77 not permitted, 78 configuration error";
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 a check found a problem, 64 usage error, 65 damaged data or impossible request,\n\
+ 67 no such user, 68 no such mailbox, message or node, 70 internal error, 73 cannot create, 74 I/O error,\n\
+ 75 try again, 77 not permitted, 78 configuration error";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Globals {
@@ -113,7 +114,7 @@ pub(crate) enum Command {
     Config(commands::config::ConfigCommand),
     /// Check whether a directory and its mount are safe for storing mail
     Doctor(commands::doctor::DoctorArgs),
-    /// Hash a password
+    /// Hash a password for the user database
     Pw(commands::pw::PwArgs),
     /// Manage app passwords
     #[command(subcommand)]
@@ -121,7 +122,7 @@ pub(crate) enum Command {
     /// Test a login, look a user up, or empty the cache of the user databases
     #[command(subcommand)]
     Auth(commands::auth::AuthCommand),
-    /// Read and change the configured dictionaries
+    /// Read and change the tables that are shared with other programs
     #[command(subcommand)]
     Dict(commands::dict::DictCommand),
     /// List the volumes that hold mail, or forget one
@@ -151,7 +152,7 @@ pub(crate) enum Command {
     Search(commands::search::SearchArgs),
     /// Expunge messages
     Expunge(commands::expunge::ExpungeArgs),
-    /// Restore expunged messages
+    /// Bring back the expunged messages that match a query
     Undelete(commands::undelete_message::UndeleteArgs),
     Undo(commands::undo::UndoArgs),
     /// Move messages to a mailbox
@@ -186,7 +187,7 @@ pub(crate) enum Command {
     /// Migrate mail from another server while it is still in use
     #[command(subcommand)]
     Dsync(commands::dsync::DsyncCommand),
-    /// Check all stored mail against the journal and index
+    /// Look for missing or damaged mail, and repair it
     Verify(commands::verify::VerifyArgs),
     /// Read an account's journal
     #[command(subcommand)]
@@ -197,21 +198,21 @@ pub(crate) enum Command {
     /// Rename or delete all accounts of a domain
     #[command(subcommand)]
     Domain(commands::domain::DomainCommand),
-    /// Manage the site's objects in its bucket
+    /// Give this site the right to delete its objects in S3
     #[command(subcommand)]
     Objects(commands::objects::ObjectsCommand),
-    /// Rebuild derived files
+    /// Build the full-text index, or rebuild an account's indexes
     #[command(subcommand)]
     Index(commands::index::IndexCommand),
     /// Print the health of the site in one line, for monitoring
     ///
-    /// Exits as a Nagios plugin does: 0 well, 1 degraded, 2 failing, 3 unknown.
+    /// Exits as a Nagios plugin does: 0 for OK, 1 for WARNING, 2 for CRITICAL and 3 for UNKNOWN.
     Check(commands::check::CheckArgs),
     /// Print the metrics of a node
     Stats(commands::stats::StatsArgs),
     /// Show an account's owner and files, or why a message is visible
     Explain(commands::explain::ExplainArgs),
-    /// Show bucket ownership
+    /// Show which node owns an account
     #[command(subcommand)]
     Lock(commands::lock::LockCommand),
     /// Show the UIDs of a mailbox
@@ -264,7 +265,7 @@ pub fn main() -> ExitCode {
         Some(_) | None => {}
     }
 
-    match Cli::try_parse_from(&words) {
+    match definitions().try_get_matches_from(&words).and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => run(cli, words),
         Err(error) => {
             let asked = matches!(error.kind(), DisplayHelp | DisplayVersion);
@@ -455,9 +456,9 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
     }
 }
 
-/// The clap definitions, for man pages and completions.
+/// The clap definitions with their help, also for man pages and completions.
 pub(crate) fn definitions() -> clap::Command {
-    Cli::command()
+    help::arrange(Cli::command())
 }
 
 #[cfg(test)]

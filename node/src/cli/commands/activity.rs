@@ -12,7 +12,7 @@ use crate::cli::table::{node_at, or_dash, table};
 use crate::telemetry::activity::{Activity, ActivityKind};
 use crate::time::format;
 
-/// Show a user's recent logins, deliveries, sent messages, moves and expunges at this site, the newest first
+/// Show a user's recent logins, deliveries, sent messages, moves and expunges
 ///
 /// It tells why a login was refused, and where a message went. `log.activity` bounds the record.
 #[derive(Debug, Args)]

@@ -86,7 +86,7 @@ fn for_monitoring(outcome: Result<Exit, AdminError>, as_json: bool) -> Exit {
         Ok(exit @ (Exit::Ok | Exit::Error(ErrorKind::CheckFailed) | Exit::Failing | Exit::Unknown)) => {
             return exit;
         }
-        Ok(_) => "the node gave no verdict; it may be starting".to_owned(),
+        Ok(_) => "the node gave no result; it may be starting".to_owned(),
         Err(failure) => one_line(&failure.message),
     };
     print_line(if as_json {

@@ -7,7 +7,7 @@ use crate::admin::invite::{Invite, Invitee};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 
-/// Print a token with which one machine can join: as a node, an arbiter, an edge, or the first node of another site
+/// Print a token with which a node, an arbiter, an edge or another site can join
 ///
 /// The token works once, for that role. Whoever has the token of a node or a site can get all mail, so pass it on
 /// like a password.

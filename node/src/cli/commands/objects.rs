@@ -11,8 +11,8 @@ use crate::cli::output::Context;
 pub(crate) enum ObjectsCommand {
     /// Make this the copy of the site that may delete its objects
     ///
-    /// Run it after the site's volume was restored, moved or reset, or if the verdict says that the objects have no
-    /// claim. Never run it in a test copy: that would delete the objects which only the live site knows.
+    /// Run it after the site's volume was restored, moved or reset, or if `roost check` asks for it.
+    /// Never run it in a test copy: that would delete the objects which only the live site knows.
     Claim {
         /// Confirm that no other copy of this site uses the bucket
         #[arg(long, required = true)]

@@ -124,7 +124,7 @@ fn read_settings(access: &config::Backup) -> Result<SavedSettings, AdminError> {
 
     let json = Repository::open(Arc::clone(&tree), Encoding::default())?.settings()?.ok_or_else(|| {
         misconfigured(format!(
-            "{} has no settings, as backups of release 0.3.0 have none: see docs/recover/backup-and-restore.md",
+            "{} has no settings, as backups of release 0.3.0 have none: see docs/operate/upgrades.md",
             tree.address()
         ))
     })?;

@@ -37,7 +37,7 @@ const MAILBOXES: [&str; 5] = ["Archive", "Drafts", "Junk", "Sent", "Trash"];
 const FOR_NEW_TREES: [(&str, &str); 2] =
     [("mail.name_escape", "\\"), ("mail.reply_markers_from", "1970-01-01")];
 
-/// Set up the first node of a new site, which can then invite others
+/// Set up the first node of a new site
 ///
 /// Writes the file that --config names, and the site's CA to the directory pki beside it. A file that has been edited
 /// is not replaced. Start the node afterwards.

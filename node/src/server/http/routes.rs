@@ -45,7 +45,7 @@ pub(super) static ROUTES: LazyLock<Vec<ApiRoute>> = LazyLock::new(|| {
 
 fn site_routes() -> Vec<ApiRoute> {
     vec![
-        get("/health", "Get the site's verdict, as on the dashboard")
+        get("/health", "Get the site's health, as on the dashboard")
             .for_helpdesk()
             .site(|NoParameters {}| CheckSite),
         get("/cluster", "Get the nodes of this site").for_helpdesk().site(|NoParameters {}| GetClusterStatus),

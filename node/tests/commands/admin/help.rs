@@ -134,13 +134,16 @@ fn every_command_says_what_it_does() {
 #[test]
 fn the_top_level_help_lists_exactly_the_known_commands() {
     let help = run(&["--help"], b"").ok();
-    let (_, list) = help.split_once("Commands:\n").unwrap();
-    let (list, _) = list.split_once("\n\n").unwrap();
-    let shown: Vec<_> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    let (list, _) = help.split_once("\nOptions:\n").unwrap();
+    let mut shown: Vec<_> =
+        list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
     let mut expected: Vec<_> = COMMANDS.iter().map(|command| command[0]).collect();
     expected.dedup();
     expected.push("help");
+    shown.sort_unstable();
+    expected.sort_unstable();
     assert_eq!(shown, expected);
+    assert!(help.contains("\nBackups and recovery:\n  backup "), "the commands are grouped: {help}");
     assert!(help.contains("75 try again"), "exit codes are documented: {help}");
 }
 

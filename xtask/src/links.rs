@@ -26,6 +26,12 @@ pub(crate) fn check(root: &Path, file: &str, text: &str) -> Vec<String> {
     complaints
 }
 
+/// The files that a page links to, relative to it.
+pub(crate) fn targets(text: &str) -> impl Iterator<Item = &str> {
+    let links = prose_lines(text).into_iter().flat_map(|(_, line)| relative_links(line));
+    links.filter_map(|link| link.split('#').next()).filter(|path| !path.is_empty())
+}
+
 fn manual_paths(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c: char| !c.is_ascii_alphanumeric() && !"/-_.:".contains(c))
         .filter(|word| !word.contains("://"))

@@ -2,6 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "a build tool uses real files, processes and clocks")]
 
 mod bench;
+mod book;
 mod cargo;
 mod changed;
 mod ci;

@@ -16,7 +16,8 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let mut complaints = crate::features::check(root)?;
     let packages = workspace::packages(root)?;
     let files = tracked(root)?;
-    for file in &files {
+    complaints.extend(crate::book::check(root, &files)?);
+    for file in files.iter().filter(|file| !root.join(file).is_symlink()) {
         let Ok(text) = std::fs::read_to_string(root.join(file)) else { continue };
         if file.ends_with(".rs") {
             check_rust(file, &text, &mut complaints);

@@ -127,7 +127,7 @@ impl Importer {
             self.unsupported(
                 "director_servers",
                 "this is a director, which has no mail. Import on a backend, and make this host an edge with \
-                 `roost invite edge`; see \"Several backends\" in docs/migrate/switching.md",
+                 `roost invite edge`; see \"Several backends\" in docs/migrate/several-servers.md",
             );
         }
     }

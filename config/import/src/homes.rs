@@ -168,7 +168,7 @@ impl Importer {
             self.note(
                 "mail.root",
                 "it is on NFS. Servers that share it must be the nodes of one site; see docs/setup/cluster.md, and \
-                 \"Several backends\" in docs/migrate/switching.md",
+                 \"Several backends\" in docs/migrate/several-servers.md",
             );
         }
         self.out.put_some("mail.root", root.map(|root| root.display().to_string()));

@@ -22,7 +22,7 @@ impl Importer {
         self.note(
             SETTING,
             "nothing is replicated until the comments at the end are completed; see \"A replicator pair\" in \
-             docs/migrate/switching.md",
+             docs/migrate/several-servers.md",
         );
 
         let other_site = if site.as_deref() == Some("b") { "a" } else { "b" };

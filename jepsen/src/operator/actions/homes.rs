@@ -1,5 +1,5 @@
 //! The operator works on the homes: tidies the volume, and moves a user to another server and back
-//! (`docs/features/users.md` and `docs/migrate/switching.md`).
+//! (`docs/features/users.md` and `docs/migrate/several-servers.md`).
 
 use std::collections::BTreeSet;
 use std::fs;

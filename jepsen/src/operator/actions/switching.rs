@@ -1,4 +1,4 @@
-//! A site takes over from a real Dovecot, goes back to it, and switches again (`docs/migrate/switching.md`).
+//! A site takes over from a real Dovecot, goes back to it, and switches again (`docs/migrate/switching.md` and `going-back.md`).
 
 use anyhow::Result;
 

@@ -330,7 +330,7 @@ fn runbook_commands(node: &Node, gate: &Proxy) -> Vec<String> {
     };
     let runbook = std::fs::read_to_string(RUNBOOK).unwrap();
     let commands: Vec<_> =
-        runbook.lines().filter_map(|line| line.trim().strip_prefix("roost ")).map(here).collect();
+        runbook.lines().filter_map(|line| line.strip_prefix("# roost ")).map(here).collect();
     commands.into_iter().filter(|line| line.starts_with("dsync ") && line.contains("imap://")).collect()
 }
 

@@ -62,7 +62,7 @@ impl Dovecot {
             return Ok(());
         }
         let why = format!(
-            "{}; a rehearsal needs root, with the right to mount. For containers, see \"Rehearsal\" in docs/migrate/switching.md",
+            "{}; a rehearsal needs root, with the right to mount. See \"Rehearsing in a container\" in docs/migrate/installations.md",
             view::reason(&output)
         );
         Err(AdminError::new(ErrorKind::NotPermitted, why))

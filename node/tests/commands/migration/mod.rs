@@ -5,6 +5,7 @@ pub(crate) mod dsync;
 mod dsync_sources;
 mod dsync_stores;
 mod dsync_tls;
+mod guide;
 mod hand_back;
 pub(crate) mod killed;
 pub(crate) mod legacy_stores;

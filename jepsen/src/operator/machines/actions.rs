@@ -1,4 +1,4 @@
-//! What the operator does to the machines and the settings, by the steps of `docs/setup/cluster.md` and
+//! What the operator does to the machines and the settings, by the steps of `docs/operate/cluster.md` and
 //! `docs/operate/settings.md`.
 
 use std::fs;

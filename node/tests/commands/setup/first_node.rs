@@ -41,7 +41,7 @@ trap 'cat /run/log >&2' EXIT
 "#;
 
 fn steps() -> Vec<Step> {
-    let (numbered, _) = GUIDE.split_once("\n## A node that stays alone").unwrap();
+    let (numbered, _) = GUIDE.split_once("\n## Next steps").unwrap();
     let (before_exim, rest) = numbered.split_once("\n### Exim").unwrap();
     let (_, after_exim) = rest.split_once("\n## ").unwrap();
 

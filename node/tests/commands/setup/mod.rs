@@ -7,3 +7,4 @@ mod doctor;
 mod first_node;
 mod initial_setup;
 mod packaging;
+mod several_machines;

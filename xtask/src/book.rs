@@ -55,15 +55,16 @@ mod tests {
             std::fs::create_dir(root.path().join(directory)).unwrap();
         }
         std::os::unix::fs::symlink("../docs", root.path().join("book/docs")).unwrap();
-        write("book/SUMMARY.md", "- [A](docs/a.md)");
-        write("docs/a.md", "[a](a.md#top), [here](#top), [sample](../sample.toml)");
+        write("book/SUMMARY.md", "- [A](docs/README.md)");
+        write("docs/README.md", "[a](README.md#top), [here](#top), [sample](../sample.toml)");
         write("sample.toml", "");
 
         assert_eq!(
-            super::check(root.path(), &["docs/a.md".to_owned(), "docs/b.md".to_owned()]).unwrap(),
+            super::check(root.path(), &["docs/README.md".to_owned(), "docs/how-it-works.md".to_owned()])
+                .unwrap(),
             [
-                "book/SUMMARY.md lacks docs/b.md",
-                "docs/a.md links to sample.toml, which the site in book/ lacks"
+                "book/SUMMARY.md lacks docs/how-it-works.md",
+                "docs/README.md links to sample.toml, which the site in book/ lacks"
             ]
         );
     }

@@ -309,7 +309,7 @@ fn describe_plan(site: &str, plan: &PeerSyncPlan, level: &SyncBacklog) -> String
     let side = |title: String, SitePlan { refused, report }: &SitePlan, pending: usize| {
         let mut lines = String::new();
         if let Some(why) = refused {
-            lines = format!("nothing of this is imported now: {why}\n");
+            lines = format!("nothing of this is taken in now: {why}\n");
         }
         if pending > 0 {
             lines += &format!("{pending} messages get their text\n");

@@ -338,7 +338,7 @@ fn describe_problem(problem: &Problem) -> String {
         }
         Problem::Kept { mailbox, base, what, .. } => format!("{mailbox}, kept mail: the file {base} {what}"),
         Problem::Orphan { mailbox, base } => format!("{mailbox}: the file {base} is no message"),
-        Problem::LeftOut { file, why } => format!("{file} may hold mail that was not imported: {why}"),
+        Problem::LeftOut { file, why } => format!("{file} may hold mail that was not taken in: {why}"),
         Problem::AclFile { file } => format!("{file} {ACL_FILE_IGNORED}"),
         Problem::Healed { what } => format!("put right: {what}"),
         Problem::Journal { what } => format!("the journal: {what}"),

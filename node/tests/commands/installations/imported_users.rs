@@ -92,9 +92,14 @@ fn a_line_without_a_password_renames_the_user_for_the_next_passdb() {
     assert_eq!(inbox_count(&site, "desk"), 1);
 
     site.import("dovecot.conf").ok();
-    site.rehearse(&[SYSTEM_USER, "desk"]).ok();
+    let rehearsal = site.rehearse(&[SYSTEM_USER, "desk"]);
+    assert!(rehearsal.stderr.contains("desk logs in as news, who would also get its mail"), "{rehearsal:?}");
+    rehearsal.ok();
+
     site.switch(&[]);
     assert_eq!(inbox_count(&site, "desk"), 1);
+    assert!(site.deliver("desk", "after").starts_with("250"));
+    assert_eq!(inbox_count(&site, SYSTEM_USER), 2);
     for (user, password) in [("desk", "wrong"), ("closed", "secret")] {
         site.node.roost(&["auth", "test", user, password]).fails(77);
     }

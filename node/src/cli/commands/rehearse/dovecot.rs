@@ -134,6 +134,12 @@ impl Dovecot {
         })
     }
 
+    /// Whether a passdb gives this user's logins another name.
+    pub(super) fn logs_in_as(&self, user: &str, other: &str) -> io::Result<bool> {
+        let output = self.run(&["auth", "lookup", "-f", "user", "-x", "service=imap", "--", user])?;
+        Ok(user != other && output.status.success() && output.stdout.trim_ascii() == other.as_bytes())
+    }
+
     pub(super) fn takes_mail(&self, user: &str, service: &str) -> io::Result<bool> {
         let output = self.run(&["user", "-u", "-x", &format!("service={service}"), "--", user])?;
         Ok(output.status.success())

@@ -340,6 +340,13 @@ impl Stage {
                 return Ok(Verdict::Compared(lines));
             }
 
+            // No login reaches the store that Dovecot's userdb has for such a name.
+            if !before.has_mail() && self.dovecot.logs_in_as(&user.name, &served.name)? {
+                self.warnings
+                    .insert(format!("{} logs in as {}, who would also get its mail", user.name, served.name));
+                return Ok(Verdict::Compared(lines));
+            }
+
             let after = self.second_view(user, &roost)?;
             lines.extend(differences(&after));
         }

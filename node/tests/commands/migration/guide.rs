@@ -2,7 +2,7 @@
 //! that they show. Private namespaces keep the machine unchanged, so no path, address or port is replaced.
 
 use crate::delivery::mail_servers::Postfix;
-use crate::fixtures::guide::{Step, commands, follow};
+use crate::fixtures::guide::{INSTALLED, Step, commands, follow};
 use crate::fixtures::old_server::has_tool;
 
 const SWITCHING: &str = include_str!("../../../../docs/migrate/switching.md");
@@ -11,20 +11,7 @@ const GOING_BACK: &str = include_str!("../../../../docs/migrate/going-back.md");
 /// A machine with the package, Postfix and a running Dovecot that has two virtual users. A function stands in for systemd.
 /// Like systemd, it waits for all processes of a service to end.
 const MACHINE: &str = r#"
-mount -t tmpfs -o mode=755 tmpfs /run
-install -D /dev/null /run/bin/roost
-mount --bind "$ROOST" /run/bin/roost
-for directory in etc var; do
-    mkdir -p /run/$directory/upper /run/$directory/work
-    mount -t overlay overlay -o lowerdir=/$directory,upperdir=/run/$directory/upper,workdir=/run/$directory/work /$directory
-done
-rm -rf /etc/roost /var/lib/roost /etc/dovecot /var/lib/dovecot /var/vmail
-install -D -m 0644 ../packaging/roost.toml /etc/roost/roost.toml
-sh ../packaging/postinst configure
-mount -t tmpfs -o mode=755 tmpfs /srv
-cd /
-ip link set lo up
-
+rm -rf /etc/dovecot /var/lib/dovecot /var/vmail
 id vmail || useradd --uid 5000 --user-group vmail
 install -d -o vmail -g vmail -m 0750 /var/vmail
 mkdir /etc/dovecot
@@ -132,5 +119,5 @@ fn the_guides_lead_from_dovecot_to_roost_and_back() {
     let mut journey = steps(SWITCHING, "If it fails");
     journey.extend(steps(GOING_BACK, "If you went back without a hand-back"));
 
-    follow(MACHINE, &journey);
+    follow(&[INSTALLED, MACHINE].concat(), &journey);
 }

@@ -4,27 +4,13 @@
 use std::path::Path;
 
 use crate::delivery::mail_servers::Postfix;
-use crate::fixtures::guide::{Step, commands, edit_config, follow};
+use crate::fixtures::guide::{INSTALLED, Step, commands, edit_config, follow};
 use crate::fixtures::old_server::has_tool;
 
 const GUIDE: &str = include_str!("../../../../docs/setup/first-node.md");
 
 /// A machine with the address 10.0.0.1, the package and a running Postfix. A function stands in for systemd.
 const MACHINE: &str = r#"
-mount -t tmpfs -o mode=755 tmpfs /run
-install -D /dev/null /run/bin/roost
-mount --bind "$ROOST" /run/bin/roost
-for directory in etc var; do
-    mkdir -p /run/$directory/upper /run/$directory/work
-    mount -t overlay overlay -o lowerdir=/$directory,upperdir=/run/$directory/upper,workdir=/run/$directory/work /$directory
-done
-rm -rf /etc/roost /var/lib/roost
-install -D -m 0644 ../packaging/roost.toml /etc/roost/roost.toml
-sh ../packaging/postinst configure
-mount -t tmpfs -o mode=755 tmpfs /srv
-cd /
-
-ip link set lo up
 ip address add 10.0.0.1/32 dev lo
 postfix start
 
@@ -70,5 +56,5 @@ fn the_guide_leads_to_a_node_that_takes_and_serves_mail() {
         return testkit::skip_unsupported("this kernel has no IPv6");
     }
 
-    follow(MACHINE, &steps());
+    follow(&[INSTALLED, MACHINE].concat(), &steps());
 }

@@ -31,6 +31,11 @@ pub fn read(fs: &dyn Fs, home: &Path) -> Result<Option<Entry>> {
     }
 }
 
+pub fn remove(fs: &dyn Fs, home: &Path) -> Result<()> {
+    fs.unlink(&path(home))?;
+    fs.sync_dir(&home.join(DIRECTORY))
+}
+
 /// Returns false, and writes nothing, if the home has another account's copy. Of two nodes that claim a new home
 /// for two aliases, one succeeds.
 pub fn write(fs: &dyn Fs, home: &Path, entry: &Entry) -> Result<bool> {

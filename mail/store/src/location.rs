@@ -147,6 +147,14 @@ pub fn rewrite(fs: &dyn Fs, home: &Path, moved: &dyn Fn(&Path) -> PathBuf) -> Re
     publish(fs, &found.roost_dir(), LOCATION, text(home, &after).as_bytes())
 }
 
+/// Removes a home's location file, if it has one.
+pub fn remove(fs: &dyn Fs, home: &Home) -> Result<()> {
+    match fs.unlink(&home.roost_dir().join(LOCATION)) {
+        Err(error) if error.is_not_found() => Ok(()),
+        removed => removed,
+    }
+}
+
 /// The name of the file that holds the claim to a store.
 pub fn claim_name(root: &Path) -> String {
     blake3::hash(root.as_os_str().as_encoded_bytes()).to_string()

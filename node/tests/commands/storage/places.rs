@@ -265,3 +265,24 @@ fn a_store_follows_a_home_that_has_left_it_however_the_root_is_spelled() {
     assert_whole(&node, NEW_ADA, &subjects[0]);
     assert_whole(&node, NEW_GRACE, &subjects[1]);
 }
+
+#[test]
+fn an_account_that_changes_its_home_before_its_first_commit_frees_the_former_one() {
+    for keys in ["", "format = \"mdbox\"", "location = \"maildir:~/store\"\ncreate_at_location = true"] {
+        let node = Node::prepare().with_mail(keys).started();
+        let entry = |user, home| format!("{user}:{{PLAIN}}x::::{}\n", node.path(home).display());
+        node.set_users(entry(ADA, "mail/first"));
+        shell(&node, "mkdir -p mail/first/.roost/j && chmod 555 mail/first/.roost/j");
+        node.take_ownership("mail");
+        node.roost(&["fetch", ADA, "uid", "all"]).fails(75);
+        assert!(node.path("mail/first/.roost/account").exists());
+
+        node.set_users(entry(ADA, "mail/second"));
+        deliver(&node, ADA, "ada-1");
+        assert_eq!(shell(&node, "chmod 755 mail/first/.roost/j && find mail/first -type f"), "");
+
+        node.set_users(entry(ADA, "mail/second") + &entry(GRACE, "mail/first"));
+        deliver(&node, GRACE, "grace-1");
+        assert_eq!([ADA, GRACE].map(|user| node.inbox_subjects(user)), [["ada-1"], ["grace-1"]]);
+    }
+}

@@ -10,11 +10,14 @@ use std::path::{Path, PathBuf};
 use auth::UserName;
 use auth::passdb::PassdbEntry;
 use catalog::{AccountRecord, Entry};
+use model::AccountId;
 use model::user::KEPT_MARK;
+use nfs_compat::EntryKind;
 
 use super::directory::AccountDirectory;
 use super::relocation::is_vacant;
 use crate::accounts::error::AccountError;
+use crate::volume::tree_copy;
 
 impl AccountDirectory {
     /// `mail.account_dir` for a name, whatever account that leads to.
@@ -65,6 +68,8 @@ impl AccountDirectory {
     }
 
     /// The key's home, if an account that this site has not stored yet must begin there and not in its name's. Blocking.
+    ///
+    /// Another request may be opening the account meanwhile, so its own files do not count as an obstacle.
     pub(super) fn interim_home(&self, own: &Entry) -> Result<Option<PathBuf>, AccountError> {
         let record = &own.record;
         let Some((by_name, by_key)) = self.renamed_home(record).zip(self.default_home(&record.key)) else {
@@ -75,14 +80,15 @@ impl AccountDirectory {
         }
 
         let first_of_name = self.catalog.read().entry(record.name());
-        let is_blocked = self.is_occupied(&by_name)?
+        let is_blocked = self.has_other_account(&by_name, record.id())?
             || self.other_holder(&by_name, record.id())?.is_some()
             || self.has_unadopted_store(&first_of_name)?;
-        Ok((is_blocked && !self.is_occupied(&by_key)?).then_some(by_key))
+        Ok((is_blocked && !self.has_other_account(&by_key, record.id())?).then_some(by_key))
     }
 
-    fn is_occupied(&self, home: &Path) -> Result<bool, AccountError> {
-        Ok(!self.in_home(home).is_empty() || self.journal_in(home)?.is_some())
+    fn has_other_account(&self, home: &Path, own: AccountId) -> Result<bool, AccountError> {
+        Ok(self.in_home(home).iter().any(|entry| entry.record.id() != own)
+            || self.journal_in(home)?.is_some_and(|found| found != own))
     }
 
     /// Whether another server has left files in the key's home of an account that this site has never opened.
@@ -91,6 +97,90 @@ impl AccountDirectory {
         let Some(home) = self.default_home(&entry.record.key).filter(|_| is_unopened) else {
             return Ok(false);
         };
-        Ok(!self.is_occupied(&home)? && !is_vacant(&*self.fs_in(&home)?, &home)?)
+        if !self.in_home(&home).is_empty() || self.journal_in(&home)?.is_some() {
+            return Ok(false);
+        }
+
+        let fs = self.fs_in(&home)?;
+        for found in tree_copy::list(&*fs, &home)?.iter().filter(|found| found.name != ".roost") {
+            if found.kind != EntryKind::Directory || !is_vacant(&*fs, &home.join(&found.name))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use catalog::home_copy;
+    use nfs_compat::DiskFs;
+    use store::paths::Home;
+
+    use super::*;
+    use crate::volume::site_volumes::SiteVolumes;
+
+    const ADA: &str = "ada@example.org";
+    const LOVELACE: &str = "lovelace@example.org";
+
+    fn name(text: &str) -> UserName {
+        UserName::parse(text, None).unwrap()
+    }
+
+    /// Also returns the entry of a renamed account that the site has not stored.
+    fn site_after_rename(root: &Path) -> (AccountDirectory, Entry) {
+        let text = format!("[node]\nstate_dir = {root:?}\n[mail]\nroot = {root:?}\n");
+        let config = config::parse(&text, &root.join("roost.toml")).unwrap();
+        let volumes = SiteVolumes::on_disk(&config).unwrap();
+        let directory = AccountDirectory::open(&config, Arc::new(DiskFs::new()), volumes).unwrap();
+
+        let [from, to] = [ADA, LOVELACE].map(name);
+        let successor = AccountRecord::new(from.clone()).successor_key(&from).unwrap();
+        let record = directory.catalog.read().rename(&from, [&from, &to], successor, 1);
+        directory.commit(vec![record.clone().into()]).unwrap();
+        (directory, record.into())
+    }
+
+    fn place(directory: &AccountDirectory, mut entry: Entry, home: &Path) {
+        entry.record.create(2);
+        let placement =
+            directory.placement(&entry, None, &Home::recognise(&*directory.fs, home).unwrap(), None);
+        directory.place(entry, placement).unwrap();
+    }
+
+    #[test]
+    fn an_account_that_is_placed_during_a_lookup_is_not_in_its_own_way() {
+        let root = tempfile::tempdir().unwrap();
+        let (directory, own) = site_after_rename(root.path());
+        let home = directory.default_home(&name(LOVELACE)).unwrap();
+
+        home_copy::write(&*directory.fs, &home, &own).unwrap();
+        assert_eq!(directory.interim_home(&own).unwrap(), None, "the catalog is written after the copy");
+
+        place(&directory, own.clone(), &home);
+        assert_eq!(directory.interim_home(&own).unwrap(), None);
+    }
+
+    #[test]
+    fn another_account_in_the_home_is_in_the_way() {
+        let root = tempfile::tempdir().unwrap();
+        let (directory, own) = site_after_rename(root.path());
+        let home = directory.default_home(&name(LOVELACE)).unwrap();
+
+        place(&directory, AccountRecord::new(name("grace@example.org")).into(), &home);
+        assert_eq!(directory.interim_home(&own).unwrap(), directory.default_home(&name(ADA)));
+    }
+
+    #[test]
+    fn another_servers_store_in_the_home_is_in_the_way() {
+        let root = tempfile::tempdir().unwrap();
+        let (directory, own) = site_after_rename(root.path());
+        let folder = directory.default_home(&name(LOVELACE)).unwrap().join("Maildir/cur");
+
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::write(folder.join("1.old:2,"), "Subject: old\n\n").unwrap();
+        assert_eq!(directory.interim_home(&own).unwrap(), directory.default_home(&name(ADA)));
     }
 }

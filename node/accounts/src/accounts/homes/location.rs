@@ -42,6 +42,9 @@ impl Account {
         }
         if is_new {
             self.check_home_unheld()?;
+            if let Err(error) = self.free_former_home(&entry) {
+                tracing::warn!(user = self.user, %error, "cannot remove .roost/account from the former home");
+            }
         }
         self.shares.is_new.fetch_or(is_new && entry.applied == 0, Ordering::Relaxed);
         let foreign = if is_new { self.files().store_to_adopt()? } else { None };

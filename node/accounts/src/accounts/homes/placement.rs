@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use account::api::fencing::Volume;
 use auth::UserName;
-use catalog::{Entry, Generation, Placement};
+use catalog::{Entry, Generation, Placement, home_copy};
 use store::paths::Home;
 
 use super::changed_home::HomeChoice;
@@ -83,6 +83,24 @@ impl Account {
             return Err(AccountError::StoredElsewhere { recorded, wanted: home.home().to_owned() });
         }
         Ok(entry)
+    }
+
+    /// Takes back what an account without a commit has noted in the home that it was to begin in. The notes would
+    /// refuse that home's next user, and the account itself after a deletion.
+    pub(super) fn free_former_home(&self, entry: &Entry) -> nfs_compat::Result<()> {
+        let fs = &*self.fs;
+        let Some(former) = self.shared.directory.other_home(entry, self.home()) else { return Ok(()) };
+        let is_own = |copy: Entry| copy.record.key == self.key && copy.applied == entry.applied;
+        if !home_copy::read(fs, &former)?.is_some_and(is_own) {
+            return Ok(());
+        }
+
+        let home = Home::recognise(fs, &former)?;
+        if home.has_journal(fs)? {
+            return Ok(());
+        }
+        store::location::remove(fs, &home)?;
+        home_copy::remove(fs, &former)
     }
 
     fn placement(&self, entry: &Entry, home: &Home) -> Placement {

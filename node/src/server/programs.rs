@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use config::Config;
 use nfs_compat::{DiskFs, EntryKind, Fs as _};
 use nix::sys::stat::SFlag;
-use nix::unistd::{AccessFlags, access};
+use nix::unistd::{AccessFlags, eaccess};
 
 use crate::integrations::programs::script_fault;
 
@@ -65,7 +65,7 @@ fn of_command(key: &'static str, command: &[String]) -> Option<Unusable> {
 
 /// Each executable file counts as a program, unless the directory is the system's.
 fn faults_in(directory: &Path) -> Vec<String> {
-    match access(directory, AccessFlags::X_OK) {
+    match eaccess(directory, AccessFlags::X_OK) {
         // A distribution's default names a directory that nothing has created.
         Err(nix::Error::ENOENT) => return Vec::new(),
         Err(error) => return vec![denied(directory, error)],
@@ -87,7 +87,7 @@ fn faults_in(directory: &Path) -> Vec<String> {
 fn fault(program: &Path) -> Option<String> {
     let fs = DiskFs::new();
     let name = program.display();
-    match (fs.metadata(program), access(program, AccessFlags::X_OK)) {
+    match (fs.metadata(program), eaccess(program, AccessFlags::X_OK)) {
         (Err(error), _) => return Some(error.to_string()),
         (Ok(found), _) if found.kind != EntryKind::File => return Some(format!("{name} is not a file")),
         (Ok(_), Err(error)) => return Some(denied(program, error)),
@@ -105,7 +105,7 @@ fn fault(program: &Path) -> Option<String> {
     };
     let head = String::from_utf8_lossy(&head[..length]);
     let interpreter = head.lines().next()?.strip_prefix("#!")?.split_whitespace().next()?;
-    let error = access(interpreter, AccessFlags::X_OK).err()?;
+    let error = eaccess(interpreter, AccessFlags::X_OK).err()?;
     Some(format!("{name} needs {interpreter}: {}", error.desc()))
 }
 

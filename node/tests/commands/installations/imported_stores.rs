@@ -64,6 +64,8 @@ fn the_default_mailboxes_keep_their_special_uses() {
     };
     assert_eq!(special(&site), [true, true]);
 
+    site.import("dovecot.conf").ok();
+    site.rehearse(&[ADA]).ok();
     site.switch(&[]);
     assert_eq!(special(&site), [true, true]);
 }
@@ -83,6 +85,8 @@ fn the_import_names_a_user_whose_store_would_not_open() {
     for (user, cause) in [(ADA, "mount its volume"), (GRACE, "example.org/grace")] {
         let start = format!("not supported: user {user}");
         assert!(report.lines().any(|line| line.starts_with(&start) && line.contains(cause)), "{report}");
+        let rehearsal = site.rehearse(&[user]);
+        assert!(rehearsal.code == 1 && rehearsal.stdout.starts_with(user), "{rehearsal:?}");
     }
 }
 
@@ -143,9 +147,27 @@ plugin {
     ] {
         shell(&site, change);
         assert!(check(&site).fails(78).contains(fault), "{change}");
+        let rehearsal = site.rehearse(&[ADA]);
+        assert!(rehearsal.code == 1 && rehearsal.stdout.contains(fault), "{change}: {rehearsal:?}");
     }
 
     shell(&site, "rm pipes/report");
+    site.import("dovecot.conf").ok();
+    site.rehearse(&[ADA]).ok();
     site.switch(&[]);
     warns(&site, GRACE);
+}
+
+#[test]
+fn the_rehearsal_finds_a_post_login_program_that_would_refuse_everybody() {
+    let Some(site) = Installation::plain("--- bin/greet\n#!/bin/sh") else { return };
+    assert!(site.deliver(ADA, "before").starts_with("250"));
+    let imported = site.import("dovecot.conf").ok();
+    let program = site.node.path("bin/greet");
+    site.node.write("roost.toml", &format!("{imported}\n[[auth.post_login]]\ncommand = [{program:?}]\n"));
+    site.rehearse(&[ADA]).ok();
+
+    shell(&site, "chmod 700 bin/greet");
+    let rehearsal = site.rehearse(&[ADA]);
+    assert!(rehearsal.code == 1 && rehearsal.stdout.contains("auth.post_login"), "{rehearsal:?}");
 }

@@ -153,6 +153,8 @@ fn a_dictionary_lists_its_users_whatever_iterate_disable_says() {
     let listed = CliOutput::from(listed).ok();
     assert_eq!(listed, format!("{ADA}\n{GRACE}\n"));
 
+    site.import("dovecot.conf").ok();
+    site.rehearse(&[ADA, GRACE]).ok();
     site.switch(&[]);
     assert_eq!(site.node.roost(&["doveadm", "user", "*"]).ok(), listed);
 }

@@ -17,6 +17,7 @@ use crate::admin::login::FailingPassdb;
 use crate::admin::{AdminError, ErrorKind};
 use crate::frontend::protocols;
 use crate::server::rehearsal::Scratch;
+use crate::server::{privileges, programs};
 use crate::time;
 
 /// How long the subscriptions of a user who has shared mailboxes may take to reach the others.
@@ -32,8 +33,8 @@ pub(super) struct Stage {
     pub(super) dovecot: Dovecot,
     /// Where a node writes, whoever its users are.
     common: Vec<PathBuf>,
-    /// A difference for each of Dovecot's protocols that has no listener.
-    unserved: Vec<String>,
+    /// The differences for all users: a protocol without a listener, or a program that would not run.
+    site_faults: Vec<String>,
     /// `None` until the first node has contacted the passdbs.
     failing_passdbs: Option<Vec<FailingPassdb>>,
     pub(super) warnings: BTreeSet<String>,
@@ -68,14 +69,15 @@ impl Stage {
         common.retain(|path| !path.starts_with(scratch.path()));
 
         let config_file = std::path::absolute(config_file)?;
-        let unserved = unserved_protocols(&config.listen, &dovecot.protocols()?);
+        let mut site_faults = unserved_protocols(&config.listen, &dovecot.protocols()?);
+        site_faults.extend(program_faults(&config)?);
         let stage = Self {
             config,
             config_file,
             scratch,
             dovecot,
             common,
-            unserved,
+            site_faults,
             failing_passdbs: None,
             warnings: BTreeSet::new(),
         };
@@ -209,7 +211,7 @@ impl Stage {
             (Err(error), _) => return only(format!("logins and mail would be deferred: {}", error.message)),
         };
 
-        let mut faults = self.unserved.clone();
+        let mut faults = self.site_faults.clone();
         faults.extend(self.login_fault(node, name)?);
         let mut view = match first_views.get(&user.name) {
             Some(view) => view.clone(),
@@ -394,6 +396,14 @@ fn adoption_faults(node: &RehearsalNode, user: &str) -> Vec<String> {
         .filter(|line| line.fields["user"] == user && line.fields["fault"] == OWNER_RESTRICTED)
         .map(|line| format!("{}: {}", line.fields["mailbox"], line.message))
         .collect()
+}
+
+/// The rehearsing node has no programs, because it must not run them.
+fn program_faults(config: &Config) -> std::io::Result<Vec<String>> {
+    // A node with a wrong `node.run_as` does not start, and says why.
+    let Ok(run_as) = privileges::run_as(config.node.run_as.as_deref()) else { return Ok(Vec::new()) };
+    let unusable = privileges::as_node(run_as, || programs::unusable(config))?;
+    Ok(unusable.iter().map(|program| format!("a program would not run: {program}")).collect())
 }
 
 fn unserved_protocols(listen: &config::Listen, dovecots: &[String]) -> Vec<String> {

@@ -179,8 +179,8 @@ mod tests {
         let (directory, own) = site_after_rename(root.path());
         let folder = directory.default_home(&name(LOVELACE)).unwrap().join("Maildir/cur");
 
-        std::fs::create_dir_all(&folder).unwrap();
-        std::fs::write(folder.join("1.old:2,"), "Subject: old\n\n").unwrap();
+        directory.fs.create_dir_all(&folder).unwrap();
+        nfs_compat::publish(&*directory.fs, &folder, "1.old:2,", b"Subject: old\n\n").unwrap();
         assert_eq!(directory.interim_home(&own).unwrap(), directory.default_home(&name(ADA)));
     }
 }

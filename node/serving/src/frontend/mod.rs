@@ -11,6 +11,7 @@ pub mod edge_connection;
 mod edge_login;
 pub mod edge_protocol;
 pub mod fuzz;
+pub mod http_reply;
 pub mod jmap;
 pub mod key_files;
 pub mod lease_loss;

@@ -20,10 +20,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
-use tower::ServiceExt as _;
 
 use crate::budgets::descriptors::FileLimit;
 use crate::frontend::connection::stopped;
+use crate::frontend::http_reply::reply_to;
 use crate::frontend::listener::ACCEPT_RETRY_DELAY;
 use crate::frontend::stream::Stream;
 
@@ -108,7 +108,7 @@ impl HttpServer {
             let busy = Arc::clone(&busy);
             async move {
                 let _busy = busy.lock().await;
-                routes.oneshot(request).await
+                reply_to(request, routes).await
             }
         });
         let mut http = http1::Builder::new();

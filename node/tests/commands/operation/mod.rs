@@ -2,6 +2,7 @@
 
 mod api;
 mod edge;
+mod keep_alive;
 mod lua;
 mod metric_types;
 mod monitoring;

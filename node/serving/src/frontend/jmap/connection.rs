@@ -14,11 +14,11 @@ use session::CloseReason;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Sleep;
-use tower::ServiceExt as _;
 
 use super::JmapService;
 use crate::cluster::sessions::{SessionRegistration, SessionSignal};
 use crate::frontend::connection::stopped;
+use crate::frontend::http_reply::reply_to;
 use crate::frontend::listener::ListenerContext;
 use crate::frontend::stream::Stream;
 
@@ -64,7 +64,7 @@ impl JmapService {
 
         let handle = hyper::service::service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
             request.extensions_mut().insert(Arc::clone(&connection));
-            self.router.clone().oneshot(request)
+            reply_to(request, self.router.clone())
         });
         let stream = TokioIo::new(Unstalled { stream, timeout: listeners.output_stall, stalled: None });
         let mut http = http1::Builder::new();

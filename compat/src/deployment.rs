@@ -7,7 +7,6 @@
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 use std::ops::{Deref, DerefMut};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,7 +14,6 @@ use anyhow::{Context, Result, bail, ensure};
 use jepsen::hosts::tool;
 use jepsen::site::node::faketime;
 use serde_json::Value;
-use tempfile::TempDir;
 use testkit::client::imap::Imap;
 use testkit::client::jmap::Jmap;
 use testkit::process::ServerProcess;
@@ -23,6 +21,8 @@ use testkit::program::{ProgramOutput, run_with};
 pub(crate) use testkit::site::PASSWORD;
 use testkit::site::{Listener, LogSpan, Machine, Paths, Site, SiteBuilder, json_reply};
 use testkit::{reserve_port, wait};
+
+use crate::workplace::{Location, Workplace};
 
 pub(crate) const ADA: &str = "ada@example.org";
 pub(crate) const GRACE: &str = "grace@example.org";
@@ -56,7 +56,7 @@ pub(crate) struct Deployment {
     pub(crate) nodes: Vec<Node>,
     /// Keeps other deployments from the nodes' addresses, if those are fixed. It is dropped after the nodes.
     address_lock: Option<UdpSocket>,
-    directory: TempDir,
+    directory: Workplace,
 }
 
 /// A machine, with the clients and the keys that the guard needs.
@@ -89,7 +89,17 @@ impl Deployment {
         archive: Option<&Path>,
         settings: &str,
     ) -> Result<Self> {
-        let deployment = Self::make(binary, archive, |builder, directory| {
+        Self::prepare_at(Location::Any, binary, layout, archive, settings)
+    }
+
+    pub(crate) fn prepare_at(
+        location: Location,
+        binary: &Path,
+        layout: Layout,
+        archive: Option<&Path>,
+        settings: &str,
+    ) -> Result<Self> {
+        let deployment = Self::make(location, binary, archive, |builder, directory| {
             let builder = builder.listeners(&LISTENERS).adjust(|machine| place(machine, directory));
             builder.keys(|machine| keys(machine, layout, settings)).prepare(layout.sites)
         })?;
@@ -102,13 +112,13 @@ impl Deployment {
 
     /// Unpacks `archive`, and lets `build` make the sites in the deployment's directory.
     pub(crate) fn make(
+        location: Location,
         binary: &Path,
         archive: Option<&Path>,
         build: impl for<'a> FnOnce(SiteBuilder<'a>, &'a Path) -> Result<Vec<Site>>,
     ) -> Result<Self> {
-        let directory = tempfile::Builder::new().prefix("roost-compat-").tempdir()?;
+        let directory = Workplace::new(location)?;
         let at = directory.path();
-        fs::set_permissions(at, fs::Permissions::from_mode(0o755))?;
         fs::create_dir(at.join("data"))?;
         if let Some(archive) = archive {
             tool(

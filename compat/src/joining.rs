@@ -6,18 +6,21 @@ use anyhow::Result;
 use testkit::site::{Listener, Machine, SiteBuilder};
 
 use crate::deployment::{self, Deployment};
+use crate::workplace::Location;
 
 const LISTENERS: [Listener; 5] =
     [Listener::Peer, Listener::AdminHttp, Listener::Imap, Listener::Pop3, Listener::Lmtp];
 
 /// Machines that are not set up yet, unless `archive` has their files.
 pub(crate) fn machines(binary: &Path, sites: &[usize], archive: Option<&Path>) -> Result<Deployment> {
-    Deployment::make(binary, archive, |builder, directory| by_tokens(builder, directory).unconfigured(sites))
+    Deployment::make(Location::Any, binary, archive, |builder, directory| {
+        by_tokens(builder, directory).unconfigured(sites)
+    })
 }
 
 /// A running site with this many nodes.
 pub(crate) fn site(binary: &Path, size: usize) -> Result<Deployment> {
-    Deployment::make(binary, None, |builder, directory| {
+    Deployment::make(Location::Any, binary, None, |builder, directory| {
         Ok(by_tokens(builder, directory).start_by_tokens([size])?.into())
     })
 }

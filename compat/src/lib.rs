@@ -16,6 +16,7 @@ pub mod interface;
 pub mod jmap;
 mod joining;
 pub mod settings;
+mod workplace;
 
 use std::path::{Path, PathBuf};
 
@@ -34,6 +35,8 @@ const V0_2: &str = "e406ce9";
 const V0_3: &str = "34b0ece";
 /// The commit of version 0.4.0.
 const V0_4: &str = "df48e0c";
+/// The commit of version 0.5.0.
+const V0_5: &str = "88550d7";
 
 /// Whether `release` came before the commit `other`. One that is being recorded is not listed yet, and is the newest.
 fn is_before(release: &Path, other: &str) -> bool {

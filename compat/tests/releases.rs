@@ -18,6 +18,11 @@ fn opens(name: &str) -> Result<()> {
         return Ok(());
     }
 
+    if let Err(why) = fixture.check_right_to_mount() {
+        testkit::skip_unsupported(&format!("{why:#}"));
+        return Ok(());
+    }
+
     let releases: Vec<_> = releases().into_iter().filter(|release| fixture.is_in(release)).collect();
     ensure!(!releases.is_empty(), "releases.txt names no release with this fixture");
     releases.iter().try_for_each(|release| fixture.check(&roost_binary()?, release))
@@ -74,6 +79,10 @@ guards! {
     an_account_with_a_saved_jmap_index_shows_the_same: opens("jmap-index"),
     a_push_subscription_stays_valid: opens("jmap-push"),
     a_backup_of_a_new_tree_keeps_its_names_and_threads: opens("backup-new-tree"),
+    homes_on_other_volumes_open_and_a_wrong_volume_is_refused: opens("volumes"),
+    a_deleted_maildir_returns_with_its_uids_and_flags: opens("maildir-deleted"),
+    a_deleted_mdbox_returns_with_its_uids_and_flags: opens("mdbox-deleted"),
+    a_site_keeps_its_voters_and_its_learner: opens("voters"),
     commands_and_flags_are_kept: keeps("commands"),
     configuration_keys_and_defaults_are_kept: keeps("configuration"),
     capabilities_are_kept: keeps("capabilities"),

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cargo;
 use crate::runner::Job;
+use crate::{cargo, features};
 
 const LIST: &str = "compat/releases.txt";
 /// The commit of version 0.2.0.
@@ -33,8 +33,10 @@ pub(crate) fn record(root: &Path, revision: &str) -> Result<()> {
     let commit = git(root, &["rev-parse", "--verify", "--short=7", &format!("{revision}^{{commit}}")])?;
     let fixtures = root.join("compat/releases").join(&commit);
     let binary = build(root, &commit)?;
-    let mut recorder = cargo::command(root, &["run", "--package", "compat", "--"]);
-    let status = recorder.arg(binary).arg(&fixtures).status().context("cannot run cargo")?;
+
+    cargo::run(root, &["build", features::SELECT, "--package=compat"])?;
+    let mut recorder = Command::new(cargo::target_directory(root).join("debug/compat"));
+    let status = recorder.arg(binary).arg(&fixtures).status().context("cannot run the recorder")?;
     ensure!(status.success(), "cannot record the fixtures of {commit}");
     let list = fs::read_to_string(root.join(LIST))?;
     if !list.lines().any(|line| line == commit) {

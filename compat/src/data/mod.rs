@@ -16,7 +16,10 @@ mod private_seen;
 mod push;
 mod settings;
 mod storage;
+mod undelete;
 mod view;
+mod volumes;
+mod voters;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,6 +29,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::deployment::{ADA, Deployment, GRACE, LARGE, Layout, Node, eventually};
 use crate::facts::Facts;
+use crate::workplace::{self, Location};
 use crate::{V0_1, V0_2, is_before};
 pub use backup::keeps_ids_at_another_site;
 use bucket::Bucket;
@@ -71,6 +75,7 @@ struct Contents {
     since: &'static str,
     setup: Setup,
     clock: Clock,
+    location: Location,
     /// See [`Deployment::prepare`].
     settings: &'static str,
     /// Edits each node's configuration, for the keys that `settings` cannot have.
@@ -86,6 +91,7 @@ const SMALL: Contents = Contents {
     since: V0_2,
     setup: Setup::ByHand,
     clock: Clock::Real,
+    location: Location::Any,
     settings: "",
     configure: |_| Ok(()),
     prepare: |_| Ok(()),
@@ -97,7 +103,7 @@ const RAFT_SNAPSHOT: Contents = Contents { since: V0_1, populate: populate::raft
 const DIVERGED: Contents =
     Contents { since: V0_1, populate: populate::diverged_sites, observe: observe_sites, ..SMALL };
 
-pub const FIXTURES: [Fixture; 29] = [
+pub const FIXTURES: [Fixture; 33] = [
     Fixture::new("maildir-stopped", &[1], "maildir", Ending::Stopped, PAGED),
     Fixture::new("maildir-killed", &[1], "maildir", Ending::Killed, PAGED),
     Fixture::new("mdbox-stopped", &[1], "mdbox", Ending::Stopped, PAGED),
@@ -127,6 +133,10 @@ pub const FIXTURES: [Fixture; 29] = [
     Fixture::new("jmap-index", &[1], "mdbox", Ending::Killed, jmap_index::SAVED),
     Fixture::new("jmap-push", &[1], "maildir", Ending::Killed, push::SUBSCRIPTION),
     Fixture::new("backup-new-tree", &[1], "maildir", Ending::Lost, backup::OF_NEW_TREE),
+    Fixture::new("volumes", &[1], "maildir", Ending::Stopped, volumes::SEVERAL),
+    Fixture::new("maildir-deleted", &[1], "maildir", Ending::Stopped, undelete::KEPT),
+    Fixture::new("mdbox-deleted", &[1], "mdbox", Ending::Killed, undelete::KEPT),
+    Fixture::new("voters", &[4], "maildir", Ending::Killed, voters::WITH_LEARNER),
 ];
 
 impl Fixture {
@@ -151,6 +161,14 @@ impl Fixture {
 
     pub fn needs_faketime(&self) -> bool {
         self.contents.clock == Clock::OfArchive
+    }
+
+    /// Fails if this fixture needs mounts, and the machine does not allow them.
+    pub fn check_right_to_mount(&self) -> Result<()> {
+        match self.contents.location {
+            Location::Any => Ok(()),
+            Location::Fixed => workplace::enter_mount_namespace(),
+        }
     }
 
     /// The file with the facts of this fixture.
@@ -178,7 +196,9 @@ impl Fixture {
         let bucket = self.needs_bucket().then(Bucket::start).transpose()?;
         let settings = bucket.as_ref().map(Bucket::settings).unwrap_or_default() + self.contents.settings;
         let deployment = match self.contents.setup {
-            Setup::ByHand => Deployment::prepare(binary, self.layout, archive, &settings)?,
+            Setup::ByHand => {
+                Deployment::prepare_at(self.contents.location, binary, self.layout, archive, &settings)?
+            }
             Setup::ByTokens => joined::prepare(binary, self.layout.sites, archive)?,
         };
 

@@ -62,20 +62,20 @@ fn a_growth_load_is_measured_at_two_sizes() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: a long test of the benchmark"]
+#[ignore = "qualify: a long test of the benchmark"]
 fn a_mailbox_in_an_mdbox_is_measured_at_both_servers() -> anyhow::Result<()> {
     let steps = ["restart to SELECT", "FETCH ENVELOPE, cold", "THREAD, warm"];
     measure("mailbox-mdbox", &steps)
 }
 
 #[test]
-#[ignore = "soak: a long test of the benchmark"]
+#[ignore = "qualify: a long test of the benchmark"]
 fn downloads_are_measured_at_both_servers() -> anyhow::Result<()> {
     measure("download-maildir", &["download of 1 MB"])
 }
 
 #[test]
-#[ignore = "soak: a long test of the benchmark"]
+#[ignore = "qualify: a long test of the benchmark"]
 fn three_servers_of_each_kind_are_measured() -> anyhow::Result<()> {
     if let Some(why) = Kind::Roost.missing().or_else(|| Kind::Dovecot.missing()) {
         testkit::skip(&why);
@@ -92,7 +92,7 @@ fn three_servers_of_each_kind_are_measured() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: tests a benchmark"]
+#[ignore = "qualify: tests a benchmark"]
 fn both_pairs_replicate_all_messages() -> anyhow::Result<()> {
     let no_replicator = || (!Path::new(REPLICATOR).exists()).then(|| format!("{REPLICATOR} is missing"));
     if let Some(why) = Kind::Roost.missing().or_else(no_replicator) {

@@ -628,7 +628,7 @@ fn no_history_of_two_nodes_and_a_few_epochs_and_records_breaks_j1_to_j4() {
 }
 
 #[test]
-#[ignore = "soak: a long test of the explorer itself"]
+#[ignore = "qualify: a long test of the explorer itself"]
 fn pruning_preserves_all_observable_states() {
     for bounds in [UNPRUNED_BOUNDS, Bounds { epochs: 2, in_flight: 2, ..UNPRUNED_BOUNDS }] {
         let [all, essential] = [false, true].map(|forgets| {
@@ -655,7 +655,7 @@ fn assert_detected(bug: Bug, as_one_of: &[&str]) {
 }
 
 #[test]
-#[ignore = "soak: a long test of the explorer itself"]
+#[ignore = "qualify: a long test of the explorer itself"]
 fn a_take_over_that_reads_beyond_the_witness_is_found() {
     assert_detected(Bug::ReadsOn, &["J2", "J3", "J4"]);
 }

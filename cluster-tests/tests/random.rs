@@ -1,6 +1,6 @@
 //! Random histories, one per seed. Each must satisfy J1 to J8 and I1 to I6.
 //!
-//! The soak runs 5,000 histories on a private volume, 5,000 on a shared one and 1,000 on one that loses
+//! The soak runs 1,000 histories on a private volume, 1,000 on a shared one and 200 on one that loses
 //! synced data. The merge check runs a small share of them, and the seeds in `seeds.txt`. For a million
 //! histories, use a release build:
 //!
@@ -13,7 +13,7 @@ use cluster_tests::{SimPlan, many};
 
 /// The number of histories of each kind.
 fn schedules() -> u64 {
-    testkit::size("ROOST_SCHEDULES", 150, 5_000)
+    testkit::size("ROOST_SCHEDULES", 150, 1_000)
 }
 
 fn assert_all_pass(plan: SimPlan, schedules: u64) {

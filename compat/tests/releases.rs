@@ -119,14 +119,14 @@ fn a_home_that_release_0_3_0_left_under_a_former_name_is_reported_and_moved() ->
 /// The start of a test's name tells `cargo xtask` which release to build.
 fn with_release(test: fn(&Builds) -> Result<()>) -> Result<()> {
     let previous = std::env::var("ROOST_PREVIOUS_BIN")
-        .context("ROOST_PREVIOUS_BIN must name the release's binary; `cargo xtask soak` sets it")?;
+        .context("ROOST_PREVIOUS_BIN must name the release's binary; `cargo xtask qualify` sets it")?;
     test(&Builds { previous: Path::new(&previous), current: &roost_binary()? })
 }
 
 macro_rules! beside_a_release {
     ($($test:ident: $steps:expr,)*) => {
         $(#[test]
-        #[ignore = "soak: needs a build of a release"]
+        #[ignore = "qualify: needs a build of a release"]
         fn $test() -> Result<()> {
             with_release($steps)
         })*

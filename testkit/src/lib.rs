@@ -49,7 +49,7 @@ pub mod storage;
 pub use line_client::LineClient;
 pub use ports::reserve_port;
 pub use seeds::{FAILED_SEED, SEED_VARIABLE, Seeds, seed, seeds};
-pub use size::{SOAK_MINUTES, SOAK_VARIABLE, size};
+pub use size::{SOAK_VARIABLE, size};
 pub use skip::{REQUIRE_VARIABLE, SKIPPED, is_required, skip, skip_unsupported};
 pub use time_limit::{MEASURED, TIME_LIMITS_VARIABLE, time_limit};
 

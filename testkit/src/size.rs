@@ -1,17 +1,15 @@
-//! The size of a long test (rounds, seconds or histories): small in the gate, large in the soak.
+//! The size of a long test (rounds, seconds or histories): small in the gate, full in the soak and in qualification.
 
-/// Set by the soak to its length in minutes.
+/// If this is a number other than 0, tests have their full size. `cargo xtask soak` and `cargo xtask qualify` set it.
 pub const SOAK_VARIABLE: &str = "ROOST_SOAK";
-/// The default length of the soak. Tests reach their full size at this length.
-pub const SOAK_MINUTES: u64 = 30;
 
-/// Returns the value of `variable` if it is set, otherwise `gate` or `soak`. A short soak scales `soak` down.
-pub fn size(variable: &str, gate: u64, soak: u64) -> u64 {
-    crate::number(variable).unwrap_or_else(|| scaled(gate, soak, crate::number(SOAK_VARIABLE).unwrap_or(0)))
+/// Returns the value of `variable` if it is set, otherwise `gate` or `full`.
+pub fn size(variable: &str, gate: u64, full: u64) -> u64 {
+    crate::number(variable).unwrap_or_else(|| choose(gate, full, crate::number(SOAK_VARIABLE)))
 }
 
-fn scaled(gate: u64, soak: u64, minutes: u64) -> u64 {
-    gate.max(soak * minutes.min(SOAK_MINUTES) / SOAK_MINUTES)
+fn choose(gate: u64, full: u64, soak: Option<u64>) -> u64 {
+    if soak.unwrap_or(0) == 0 { gate } else { gate.max(full) }
 }
 
 #[cfg(test)]
@@ -19,7 +17,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_size_grows_with_the_soak_from_the_gate_size_to_the_full_size() {
-        assert_eq!([0, 1, 15, 30, 600].map(|minutes| scaled(10, 60, minutes)), [10, 10, 30, 60, 60]);
+    fn the_soak_has_the_full_size_and_never_less_than_the_gate() {
+        assert_eq!([None, Some(0), Some(1), Some(30)].map(|soak| choose(10, 60, soak)), [10, 10, 60, 60]);
+        assert_eq!(choose(10, 0, Some(1)), 10);
     }
 }

@@ -5,16 +5,14 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
 use crate::runner::{self, Job, Report, Selection};
 use crate::steps::Steps;
-use crate::{cargo, licences, packages, readme, release, seeds, soak, tidy, trixie, unpacked};
+use crate::{cargo, licences, packages, readme, seeds, suites, tidy, trixie, unpacked};
 
 /// `--all-targets` would analyse each target that has no tests a second time, as a benchmark.
 const CLIPPY: &str = "clippy --workspace --lib --bins --tests --examples -- -D warnings";
-/// `--examples` turns on the features of dev-dependencies, so this reuses the crates that clippy checked.
-const DOCS: &str = "doc --workspace --no-deps --document-private-items --lib --examples --bin bench --bin simulate --bin xtask";
 
 pub(crate) fn run(root: &Path) -> Result<()> {
     let mut steps = Steps::default();
@@ -22,20 +20,19 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     steps.run("tidy", || tidy::run(root))?;
     steps.run("licences", || licences::run(root))?;
     steps.run("clippy", || lint(root))?;
-    steps.run("docs", || document(root))?;
 
     let build = || runner::build_tests(root, &Selection::All);
     let tests = steps.run("packages and build", || with_packages(root, build))?;
+    suites::check_prefixes(&tests)?;
 
     // This step runs alone, because the demos that tests start would take the README's ports.
     steps.run("README commands", || readme::run(root).context("repeat: cargo xtask readme"))?;
 
     let mut jobs = seeds::replays(root, &tests)?;
-    jobs.retain(|job| !soak::needs_filesystems(job));
+    jobs.retain(seeds::is_replayed_by_gate);
     // These show that a field which is not thread-safe does not compile.
     jobs.push(Job::cargo(root, "thread-safe/doc", "test --doc --package=features --package=thread-safe"));
-    jobs.extend(tests.into_iter().filter(|test| !test.is_soak_only));
-    release::provide_previous(root, &mut jobs)?;
+    jobs.extend(tests.into_iter().filter(suites::is_in_gate));
     finish(root, steps, jobs)
 }
 
@@ -55,7 +52,7 @@ pub(crate) fn run_changed(root: &Path, base: Option<&str>) -> Result<()> {
     println!("testing {}", Vec::from_iter(packages.iter().map(String::as_str)).join(", "));
     let build = || runner::build_tests(root, &Selection::Packages(&packages));
     let mut jobs = steps.run("packages and build", || with_packages(root, build))?;
-    jobs.retain(|job| !job.is_soak_only);
+    jobs.retain(suites::is_in_gate);
     finish(root, steps, jobs)
 }
 
@@ -85,13 +82,14 @@ pub(crate) fn with_packages(root: &Path, build: impl FnOnce() -> Result<Vec<Job>
 }
 
 pub(crate) fn run_jobs(root: &Path, jobs: Vec<Job>) -> Result<Report> {
+    let seeded = suites::Seeded::find(root)?;
     let mut report = Report::default();
     runner::run(root, jobs, runner::Limits::gate(), |mut outcome| {
         let is_seeded = outcome.output.lines().any(|line| line.starts_with(testkit::SEED_VARIABLE));
-        if is_seeded && !soak::includes(&outcome.job) {
+        if is_seeded && !seeded.is_in_soak(&outcome.job) && !suites::is_in_qualification(&outcome.job) {
             outcome.passed = false;
             outcome.output.push_str(
-                "\nthis test has a seed, but the soak leaves it out; add it to xtask/src/soak.rs\n",
+                "\nthis test has a seed, but never gets a fresh one; add it to xtask/src/suites.rs\n",
             );
         }
         report.add(outcome);
@@ -101,13 +99,4 @@ pub(crate) fn run_jobs(root: &Path, jobs: Vec<Job>) -> Result<Report> {
 
 fn lint(root: &Path) -> Result<()> {
     cargo::run(root, &Vec::from_iter(CLIPPY.split(' ')))
-}
-
-fn document(root: &Path) -> Result<()> {
-    // Private items are documented too, so a link to one has a target.
-    let flags = "-D warnings -A rustdoc::private_intra_doc_links";
-
-    let status = cargo::command(root, &Vec::from_iter(DOCS.split(' '))).env("RUSTDOCFLAGS", flags).status();
-    ensure!(status.context("cannot run cargo")?.success(), "repeat: RUSTDOCFLAGS='{flags}' cargo {DOCS}");
-    Ok(())
 }

@@ -13,6 +13,7 @@ mod layers;
 mod licences;
 mod links;
 mod packages;
+mod qualify;
 mod readme;
 mod registries;
 mod release;
@@ -20,6 +21,7 @@ mod runner;
 mod seeds;
 mod soak;
 mod steps;
+mod suites;
 mod test;
 mod tidy;
 mod trixie;
@@ -28,16 +30,18 @@ mod workspace;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  ci                  Run the gate: formatting, lints, docs, tests with fixed seeds, the README's commands
+  ci                  Run the gate: formatting, lints, tests with fixed seeds, the README's commands
   ci --changed [REV]  Run formatting, lints, and the tests of the changed crates and their dependents
   test                Run the tests of the libraries, which need no server, root or Debian package
   test FILTER...      Run the tests whose names contain a filter. PACKAGE/TARGET in it limits the build
       --repeat N      Run each test N times, side by side
-      --gate          Leave out the tests that only the soak runs
-  soak [--minutes N]  Run the long and the random tests with fresh seeds, for 30 minutes by default
+      --gate          Leave out the tests that only the soak or qualification runs
+  soak [--minutes N]  Run the tests that draw a seed, with fresh ones: one round, or rounds for N minutes
+  qualify [FILTER]    Run what takes hours: other filesystems, containers, outside clients, earlier releases, rustdoc
   release COMMIT      Add a commit to the list of releases and record its fixtures
   bench               Compare Roost with Debian's Dovecot (see bench --help)
   bench time-limits   Run the tests that have time limits one at a time, and enforce the limits
@@ -46,7 +50,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   licences            Check that every dependency has a permissive licence
   readme              Run the commands in README.md
   packages            Install the Debian packages that the tests use, and unpack Dovecot 2.4 (as root)
-  packages --soak     Install what only the soak uses, such as GlusterFS, Ceph and Kubernetes (as root)
+  packages --qualify  Install what only qualification uses, such as GlusterFS, Ceph and Kubernetes (as root)
 ";
 
 fn main() -> ExitCode {
@@ -58,10 +62,10 @@ fn main() -> ExitCode {
         ["ci", "--changed"] => ci::run_changed(&root, None),
         ["ci", "--changed", base] => ci::run_changed(&root, Some(base)),
         ["test", arguments @ ..] => test::run(&root, arguments),
-        ["soak"] => soak::run(&root, testkit::SOAK_MINUTES),
-        ["soak", "--minutes", minutes] => {
-            soak::minutes(minutes).and_then(|minutes| soak::run(&root, minutes))
-        }
+        ["soak"] => soak::run(&root, Duration::ZERO),
+        ["soak", "--minutes", minutes] => soak::minutes(minutes).and_then(|length| soak::run(&root, length)),
+        ["qualify"] => qualify::run(&root, ""),
+        ["qualify", filter] => qualify::run(&root, filter),
         ["release", commit] => release::record(&root, commit),
         ["bench", "time-limits"] => bench::time_limits(&root),
         ["bench", options @ ..] => bench::run(&root, options),
@@ -72,7 +76,7 @@ fn main() -> ExitCode {
         ["packages"] => packages::install(&root)
             .and_then(|()| unpacked::unpack_if_possible(&root, &unpacked::EXIM))
             .and_then(|()| trixie::unpack_if_possible(&root, &trixie::DOVECOT)),
-        ["packages", "--soak"] => soak::install(&root),
+        ["packages", "--qualify"] => qualify::install(&root),
         _ => {
             eprint!("{USAGE}");
             return ExitCode::from(64);

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 
 const LIST: &str = "xtask/debian-packages.txt";
 /// They build the image and the RPM, and run containers.
-const SOAK: [&str; 3] = ["buildah", "bubblewrap", "rpm"];
+const QUALIFICATION: [&str; 3] = ["buildah", "bubblewrap", "rpm"];
 
 /// Installs missing packages if run as root on Debian. Otherwise lists them, or fails if skips are not
 /// allowed.
@@ -37,8 +37,8 @@ pub(crate) fn install(root: &Path) -> Result<()> {
 }
 
 /// Does nothing unless run as root on Debian.
-pub(crate) fn install_for_soak() -> Result<()> {
-    let missing = missing(&SOAK.map(str::to_owned))?;
+pub(crate) fn install_for_qualification() -> Result<()> {
+    let missing = missing(&QUALIFICATION.map(str::to_owned))?;
     if missing.is_empty() || !is_root_on_debian() { Ok(()) } else { apt(&missing) }
 }
 

@@ -9,7 +9,7 @@ use crate::cargo::target_directory;
 type Package = (&'static str, &'static str, &'static str);
 
 const GATE: [Package; 1] = [("minio", "micromamba", "create -q -y -c conda-forge minio-server -p")];
-const SOAK: [Package; 9] = [
+const QUALIFICATION: [Package; 9] = [
     ("schemathesis", "python3", "-m pip install -q schemathesis==4.32.5 --target"),
     ("javascript", "npm", "install --silent --ignore-scripts typescript@5 oxlint@1 --prefix"),
     ("imapclient", "python3", "-m pip install -q imapclient==4.1.0 --target"),
@@ -29,9 +29,8 @@ pub(crate) fn install_for_gate(root: &Path) {
     install(root, &GATE);
 }
 
-/// Installs what only the soak needs.
-pub(crate) fn install_if_possible(root: &Path) {
-    install(root, &SOAK);
+pub(crate) fn install_for_qualification(root: &Path) {
+    install(root, &QUALIFICATION);
 }
 
 fn install(root: &Path, packages: &[Package]) {

@@ -46,11 +46,6 @@ pub(crate) fn record(root: &Path, revision: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether a test runs a release beside this build.
-pub(crate) fn needs_previous(job: &Job) -> bool {
-    Previous::of(job).is_some()
-}
-
 /// Builds the releases that the jobs need, and gives each job the path of its own.
 pub(crate) fn provide_previous(root: &Path, jobs: &mut [Job]) -> Result<()> {
     for job in jobs {

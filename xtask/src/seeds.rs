@@ -1,15 +1,29 @@
-//! The seeds that failed in a soak. The soak appends them to `xtask/seeds.txt`, and the gate replays them.
+//! Fresh seeds, and those that have failed. The soak and qualification append these to `xtask/seeds.txt` to be replayed.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use crate::runner::{Job, Outcome};
+use crate::runner::{Job, Report, Suite};
 
 /// The seed of all property tests in a process.
-pub(crate) const PROPTEST_VARIABLE: &str = "PROPTEST_RNG_SEED";
+const PROPTEST_VARIABLE: &str = "PROPTEST_RNG_SEED";
 const LIST: &str = "xtask/seeds.txt";
+
+pub(crate) fn fresh_at_full_size(test: &Job) -> Job {
+    let seed = (RandomState::new().hash_one(&test.name) % 1_000_000_000).to_string();
+    test.clone()
+        .with(testkit::SOAK_VARIABLE, "1")
+        .with(testkit::SEED_VARIABLE, &seed)
+        .with(PROPTEST_VARIABLE, &seed)
+}
+
+/// Qualification replays the seeds of its own tests, because the gate lacks the time or the packages for them.
+pub(crate) fn is_replayed_by_gate(replay: &Job) -> bool {
+    replay.suite != Suite::Qualify
+}
 
 /// Returns one job for each line of the list.
 pub(crate) fn replays(root: &Path, tests: &[Job]) -> Result<Vec<Job>> {
@@ -17,12 +31,13 @@ pub(crate) fn replays(root: &Path, tests: &[Job]) -> Result<Vec<Job>> {
     parse(&text, tests)
 }
 
-/// Appends the seed of a failed test to the list. A test that used no seed adds nothing.
-pub(crate) fn record(root: &Path, failure: &Outcome) -> Result<()> {
-    let Some(line) = line(&failure.job, &failure.output) else { return Ok(()) };
-    let mut list = std::fs::File::options().append(true).open(root.join(LIST))?;
-    writeln!(list, "{line}").with_context(|| format!("cannot write {LIST}"))?;
-    println!("added to {LIST}, to be committed with the fix: {line}");
+/// Appends the seeds of the failed tests to the list. A test that used no seed adds nothing.
+pub(crate) fn record(root: &Path, report: &Report) -> Result<()> {
+    for line in report.failures().filter_map(|failure| line(&failure.job, &failure.output)) {
+        let mut list = std::fs::File::options().append(true).open(root.join(LIST))?;
+        writeln!(list, "{line}").with_context(|| format!("cannot write {LIST}"))?;
+        println!("added to {LIST}, to be committed with the fix: {line}");
+    }
     Ok(())
 }
 
@@ -69,10 +84,10 @@ mod tests {
 
     #[test]
     fn a_failed_seed_is_recorded_with_the_settings_that_reproduce_it() {
-        let job = test().with("ROOST_SEED", "7").with("ROOST_SOAK", "30").with("PROPTEST_RNG_SEED", "7");
+        let job = test().with("ROOST_SEED", "7").with("ROOST_SOAK", "1").with("PROPTEST_RNG_SEED", "7");
         let recorded = |output| line(&job, output);
         assert_eq!(recorded("ROOST_SEED=7\nfailed with ROOST_SEED=9\n").unwrap(), "a/lib::b ROOST_SEED=9");
-        assert_eq!(recorded("ROOST_SEED=7\nlost mail\n").unwrap(), "a/lib::b ROOST_SEED=7 ROOST_SOAK=30");
+        assert_eq!(recorded("ROOST_SEED=7\nlost mail\n").unwrap(), "a/lib::b ROOST_SEED=7 ROOST_SOAK=1");
         assert_eq!(recorded("minimal failing input: x\n").unwrap(), "a/lib::b PROPTEST_RNG_SEED=7");
         assert_eq!(recorded("assertion failed\n"), None);
     }

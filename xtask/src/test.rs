@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::runner::{self, Job, Selection};
-use crate::{ci, release};
+use crate::{ci, release, suites};
 
 const REPEAT_MAX: usize = 1000;
 
@@ -18,7 +18,7 @@ struct Options<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     Gate,
-    GateAndSoak,
+    All,
 }
 
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
@@ -38,7 +38,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
 
 impl<'a> Options<'a> {
     fn parse(arguments: &[&'a str]) -> Result<Self> {
-        let mut options = Self { filters: Vec::new(), repeat: 1, scope: Scope::GateAndSoak };
+        let mut options = Self { filters: Vec::new(), repeat: 1, scope: Scope::All };
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
             match argument {
@@ -65,7 +65,7 @@ impl<'a> Options<'a> {
     /// The copies of a test are neighbours, so they run side by side as far as their lane allows.
     fn jobs(&self, mut tests: Vec<Job>) -> Result<Vec<Job>> {
         if self.scope == Scope::Gate {
-            tests.retain(|test| !test.is_soak_only);
+            tests.retain(suites::is_in_gate);
         }
 
         for filter in &self.filters {
@@ -82,12 +82,13 @@ impl<'a> Options<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runner::Lane;
+    use crate::runner::{Lane, Suite};
 
     fn selected(line: &str) -> Result<Vec<String>> {
         let job = |name| Job::new(name, Lane::Server, "true".into(), [], Path::new("."), String::new());
-        let mut tests = Vec::from(["a::short", "a::long", "b::short"].map(job));
-        tests[1].is_soak_only = true;
+        let mut tests = Vec::from(["a::short", "a::long", "b::short", "b::long"].map(job));
+        tests[1].suite = Suite::Soak;
+        tests[3].suite = Suite::Qualify;
 
         let options = Options::parse(&Vec::from_iter(line.split_whitespace()))?;
         Ok(options.jobs(tests)?.into_iter().map(|job| job.name).collect())
@@ -99,9 +100,10 @@ mod tests {
     }
 
     #[test]
-    fn tests_of_the_soak_run_only_if_asked_for() {
+    fn ignored_tests_run_only_if_asked_for() {
         assert_eq!(selected("").unwrap(), ["a::short", "b::short"]);
         assert_eq!(selected("--gate a::").unwrap(), ["a::short"]);
+        assert_eq!(selected("long").unwrap(), ["a::long", "b::long"]);
     }
 
     #[test]

@@ -98,7 +98,7 @@ fn count_nonblank<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
     lines.filter(|line| !line.is_empty()).count()
 }
 
-fn function_name(code: &str) -> Option<&str> {
+pub(crate) fn function_name(code: &str) -> Option<&str> {
     let mut rest = code;
     for word in ["pub ", "pub(crate) ", "pub(super) ", "async ", "const "] {
         rest = rest.strip_prefix(word).unwrap_or(rest);

@@ -19,7 +19,7 @@ pub(crate) struct Server {
 pub(crate) const EXIM: Server = Server { name: "exim", packages: &["exim4-daemon-heavy"] };
 /// The HTTP server, and so JMAP, is in the second package.
 pub(crate) const CYRUS: Server = Server { name: "cyrus", packages: &["cyrus-imapd", "cyrus-caldav"] };
-/// The shared filesystems of the soak.
+/// The shared filesystems of qualification.
 pub(crate) const FILESYSTEMS: Server = Server {
     name: "filesystems",
     packages: &[

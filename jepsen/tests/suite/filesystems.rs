@@ -15,20 +15,20 @@ fn run_jepsen(machines: Machines, command: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: needs GlusterFS"]
+#[ignore = "qualify: needs GlusterFS"]
 fn a_site_on_glusterfs_loses_nothing() -> anyhow::Result<()> {
     run_jepsen(Machines::FuseHosts, "site --filesystem glusterfs --nemeses kill,stop,power")
 }
 
 #[test]
-#[ignore = "soak: needs Ceph"]
+#[ignore = "qualify: needs Ceph"]
 fn a_site_on_cephfs_loses_nothing() -> anyhow::Result<()> {
     // Power cuts are rarer here, because each blocks the files that its host had cached for about 40 seconds.
     run_jepsen(Machines::FuseHosts, "site --filesystem cephfs --nemeses kill,stop,kill,stop,kill,stop,power")
 }
 
 #[test]
-#[ignore = "soak: needs NFS-Ganesha"]
+#[ignore = "qualify: needs NFS-Ganesha"]
 fn a_site_on_nfs_ganesha_loses_nothing() -> anyhow::Result<()> {
     run_jepsen(Machines::GaneshaGuests, "nfs --file-server ganesha --nemeses kill,stop,power-off")
 }

@@ -41,7 +41,7 @@ cases! {
     nuls_are_answered: "nuls",
     ten_thousand_parentheses_are_answered: "deep-parentheses",
     names_never_lead_out_of_the_account: "bad-names",
-    #[ignore = "soak: takes a minute"]
+    #[ignore = "qualify: takes a minute"]
     a_hundred_thousand_recipients_are_answered: "many-recipients",
     mime_ten_thousand_deep_is_kept_as_it_is: "deep-mime",
     a_header_line_of_10_mib_is_kept_as_it_is: "long-header",

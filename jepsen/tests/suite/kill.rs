@@ -28,7 +28,7 @@ fn acknowledged_changes_survive_kill_9() -> anyhow::Result<()> {
 /// Dovecot does not deduplicate deliveries, so it stores a retried message twice. The checker must detect
 /// that.
 #[test]
-#[ignore = "soak: the kill must hit a moment that depends on timing"]
+#[ignore = "qualify: the kill must hit a moment that depends on timing"]
 fn a_server_that_stores_twice_is_caught() -> anyhow::Result<()> {
     if let Some(why) = Kind::Dovecot.missing() {
         testkit::skip(&why);

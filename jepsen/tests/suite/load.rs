@@ -4,7 +4,7 @@ use jepsen::server::Setup;
 use jepsen::workload::load::{Options, run};
 
 #[test]
-#[ignore = "soak: a load test with 1,000 sessions"]
+#[ignore = "qualify: a load test with 1,000 sessions"]
 fn idle_sessions_use_little_memory_and_nothing_leaks() -> anyhow::Result<()> {
     let setup = Setup::from_environment();
     if let Some(why) = setup.kind.missing() {

@@ -15,7 +15,7 @@ fn grants_and_witnesses_are_linearizable_under_faults() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: whether the planted bug shows depends on timing"]
+#[ignore = "qualify: whether the planted bug shows depends on timing"]
 fn voters_that_accept_a_stale_epoch_are_caught() -> anyhow::Result<()> {
     if let Some(why) = missing() {
         testkit::skip(&why);

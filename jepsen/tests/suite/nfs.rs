@@ -24,20 +24,20 @@ fn a_site_over_nfs_loses_nothing_when_its_file_server_fails() -> anyhow::Result<
 }
 
 #[test]
-#[ignore = "soak: boots NFS guests"]
+#[ignore = "qualify: boots NFS guests"]
 fn a_node_whose_mount_fails_steps_aside() -> anyhow::Result<()> {
     let nemeses = "node-unmount,node-read-only,node-hang,node-state-hang,node-flap";
     run_jepsen("nfs", &["--seconds", "0", "--episodes", "5", "--nemeses", nemeses])
 }
 
 #[test]
-#[ignore = "soak: boots NFS guests"]
+#[ignore = "qualify: boots NFS guests"]
 fn data_loss_from_a_snapshot_restore_is_never_silent() -> anyhow::Result<()> {
     run_jepsen("rollback", &["--loss", "snapshot", "--accounts", "2", "--lease", "10s"])
 }
 
 #[test]
-#[ignore = "soak: boots NFS guests"]
+#[ignore = "qualify: boots NFS guests"]
 fn external_maildir_changes_reach_every_node_in_time() -> anyhow::Result<()> {
     if let Some(program) = ["neomutt", "script"].into_iter().find(|program| find(program).is_none()) {
         testkit::skip(&format!("{program} is not installed"));
@@ -47,25 +47,25 @@ fn external_maildir_changes_reach_every_node_in_time() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: boots NFS guests"]
+#[ignore = "qualify: boots NFS guests"]
 fn bystanders_are_served_beside_a_hung_mount_and_greedy_users() -> anyhow::Result<()> {
     run_jepsen("bystanders", &[])
 }
 
 #[test]
-#[ignore = "soak: boots NFS guests"]
+#[ignore = "qualify: boots NFS guests"]
 fn one_tree_has_one_site() -> anyhow::Result<()> {
     run_jepsen("trees", &[])
 }
 
 #[test]
-#[ignore = "soak: boots NFS guests"]
+#[ignore = "qualify: boots NFS guests"]
 fn dovecot_backends_become_a_site_under_load() -> anyhow::Result<()> {
     run_jepsen("switch", &[])
 }
 
 #[test]
-#[ignore = "soak: boots NFS guests"]
+#[ignore = "qualify: boots NFS guests"]
 fn backends_with_a_uid_for_each_user_become_a_site() -> anyhow::Result<()> {
     run_jepsen("switch", &["--format", "maildir", "--own-uids"])
 }

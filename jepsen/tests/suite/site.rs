@@ -48,20 +48,20 @@ fn an_unfit_node_steps_aside() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: each node that has stepped aside takes a minute to return"]
+#[ignore = "qualify: each node that has stepped aside takes a minute to return"]
 fn an_unfit_node_steps_aside_for_each_cause() -> anyhow::Result<()> {
     let nemeses = format!("{NODE_NEMESES},node-peer-cut");
     run_site(0, &["--sites", "2", "--seconds", "0", "--episodes", "9", "--nemeses", &nemeses])
 }
 
 #[test]
-#[ignore = "soak: it repeats the run above"]
+#[ignore = "qualify: it repeats the run above"]
 fn an_unfit_node_steps_aside_behind_edges() -> anyhow::Result<()> {
     run_site(0, &["--edges", "--seconds", "0", "--episodes", "4", "--nemeses", NODE_NEMESES])
 }
 
 #[test]
-#[ignore = "soak: it repeats the run above"]
+#[ignore = "qualify: it repeats the run above"]
 fn an_unfit_node_steps_aside_beside_an_arbiter() -> anyhow::Result<()> {
     run_site(0, &["--arbiter", "--seconds", "0", "--episodes", "3", "--nemeses", NODE_NEMESES])
 }

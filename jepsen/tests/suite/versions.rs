@@ -31,13 +31,13 @@ fn allows_rollback(changelog: &str) -> bool {
 }
 
 #[test]
-#[ignore = "soak: needs a build of the last release"]
+#[ignore = "qualify: needs a build of the last release"]
 fn the_last_release_and_this_build_serve_one_site() -> anyhow::Result<()> {
     run_versions("1")
 }
 
 #[test]
-#[ignore = "soak: needs a build of the last release"]
+#[ignore = "qualify: needs a build of the last release"]
 fn the_last_release_and_this_build_replicate_between_two_sites() -> anyhow::Result<()> {
     run_versions("2")
 }

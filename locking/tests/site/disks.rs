@@ -105,7 +105,7 @@ async fn a_site_that_lost_all_its_disks_is_rebuilt_with_the_recovered_witnesses(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: crashes at every step"]
+#[ignore = "qualify: crashes at every step"]
 async fn an_interrupted_rebuild_is_atomic() {
     // Several groups have many more crash points, and each run is slower, so test only a sample.
     for (groups, every) in GROUPS.into_iter().zip([1, 11]) {

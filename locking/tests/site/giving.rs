@@ -38,7 +38,7 @@ async fn wait_for_owner(locking: &Locking, bucket: u16, owner: BucketOwner) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: makes 120 handovers"]
+#[ignore = "qualify: makes 120 handovers"]
 async fn a_planned_hand_over_is_one_entry_and_takes_milliseconds() {
     for groups in GROUPS {
         hand_over_and_back(groups).await;

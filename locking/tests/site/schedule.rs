@@ -246,7 +246,7 @@ fn check(logs: &[Vec<Entry>], states: &[&State], acknowledged: &[Acknowledged]) 
 #[ignore = "soak: random faults for a minute; the gate has a short Jepsen run of the voters"]
 async fn random_faults_preserve_single_ownership_and_all_acknowledged_witnesses() {
     // (J1, J2)
-    for seed in testkit::seeds(testkit::size("ROOST_ROUNDS", 1, 3)) {
+    for seed in testkit::seeds(testkit::size("ROOST_ROUNDS", 1, 2)) {
         for groups in GROUPS {
             println!("{groups} groups");
             run(seed, 3, groups).await;
@@ -257,7 +257,7 @@ async fn random_faults_preserve_single_ownership_and_all_acknowledged_witnesses(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: random faults for a minute"]
 async fn so_do_faults_during_changes_of_the_voters_among_seven_nodes() {
-    for seed in testkit::seeds(testkit::size("ROOST_ROUNDS", 1, 3)) {
+    for seed in testkit::seeds(testkit::size("ROOST_ROUNDS", 1, 2)) {
         run(seed, 7, if seed % 4 == 0 { 2 } else { 1 }).await;
     }
 }

@@ -224,7 +224,7 @@ fn a_move_disconnects_a_client_in_mid_append_and_stores_none_of_its_messages() {
 }
 
 #[test]
-#[ignore = "soak: moves megabytes while it waits for a timeout"]
+#[ignore = "qualify: moves megabytes while it waits for a timeout"]
 fn a_slow_client_cancels_a_move_and_all_sessions_continue() {
     // The owner keeps an account that it cannot release within 2 s.
     let site = site();

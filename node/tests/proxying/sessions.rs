@@ -159,7 +159,7 @@ fn the_owner_hides_the_capabilities_that_the_front_end_hides() {
 }
 
 #[test]
-#[ignore = "soak: proxies 40 MB"]
+#[ignore = "qualify: proxies 40 MB"]
 fn a_stalled_reader_blocks_no_other_client_and_loses_no_data() {
     let world = world();
     let mut slow = world.edge.imap(ADA);

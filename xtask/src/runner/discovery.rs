@@ -1,12 +1,13 @@
 //! Builds the workspace's test programs and lists their tests.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use super::{Job, Lane, Selection};
+use super::{Job, Lane, Selection, Suite};
 use crate::cargo;
 use crate::workspace::{self, Target};
 
@@ -47,6 +48,8 @@ const SHARED: (&str, [&str; 2]) = ("conflicts::rows", ["conflicts::mailboxes::",
 
 /// The tests of this program run a second time, with sessions that move between nodes.
 const MOVED: &str = "session/imap";
+/// Ends the name of such a second run.
+pub(crate) const MOVED_SUFFIX: &str = "::moved";
 /// These are exempt, because they choose the moment of each move.
 const MOVE_BY_THEMSELVES: &str = "moves::";
 
@@ -92,7 +95,7 @@ impl Program {
     }
 
     fn tests(&self) -> Result<Vec<Job>> {
-        let ignored = self.list(&["--ignored"])?;
+        let ignored = self.ignored()?;
         let (shared_name, prefixes) = SHARED;
         let is_shared = |test: &String| {
             self.name == "roost/commands" && prefixes.iter().any(|prefix| test.starts_with(prefix))
@@ -101,11 +104,11 @@ impl Program {
         let mut jobs = Vec::new();
         for test in single {
             let mut job = self.job(&test, std::slice::from_ref(&test));
-            job.is_soak_only = ignored.contains(&test);
+            job.suite = ignored.get(&test).copied().unwrap_or(Suite::Gate);
 
             if self.name == MOVED && !test.starts_with(MOVE_BY_THEMSELVES) {
                 let mut moved = job.clone().with("ROOST_MOVE_SESSIONS", "1");
-                moved.name.push_str("::moved");
+                moved.name.push_str(MOVED_SUFFIX);
                 jobs.push(moved);
             }
             jobs.push(job);
@@ -130,6 +133,19 @@ impl Program {
         )
     }
 
+    /// The ignored tests. Only a run prints their reasons, so this makes a run in which all tests are ignored.
+    fn ignored(&self) -> Result<BTreeMap<String, Suite>> {
+        let tests = self.list(&["--ignored"])?;
+        if tests.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+
+        let run = Command::new(&self.executable).args(["--exact", "--color=never"]).args(&tests).output();
+        let run = run.with_context(|| format!("cannot run {}", self.executable.display()))?;
+        let output = String::from_utf8_lossy(&run.stdout);
+        tests.into_iter().map(|test| suite_of(&test, &output).map(|suite| (test, suite))).collect()
+    }
+
     fn list(&self, options: &[&str]) -> Result<Vec<String>> {
         let listed =
             Command::new(&self.executable).args(["--list", "--format", "terse"]).args(options).output();
@@ -137,5 +153,28 @@ impl Program {
         ensure!(listed.status.success(), "{} does not list its tests ({})", self.name, listed.status);
         let lines = String::from_utf8_lossy(&listed.stdout);
         Ok(lines.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+    }
+}
+
+fn suite_of(test: &str, output: &str) -> Result<Suite> {
+    let start = format!("test {test} ... ignored, ");
+    let reason = output.lines().find_map(|line| line.strip_prefix(&start)).unwrap_or_default();
+    match reason.split_once(": ") {
+        Some(("soak", _)) => Ok(Suite::Soak),
+        Some(("qualify", _)) => Ok(Suite::Qualify),
+        _ => bail!("no command runs {test}; begin the reason of its #[ignore] with `soak: ` or `qualify: `"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ignored_test_must_name_its_command() {
+        let output = "test a ... ignored, soak: random\ntest ab ... ignored, qualify: soak: long\n\
+            test c ... ignored, slow: very\ntest d ... ignored\n";
+        let suites = ["a", "ab", "c", "d", "e"].map(|test| suite_of(test, output).ok());
+        assert_eq!(suites, [Some(Suite::Soak), Some(Suite::Qualify), None, None, None]);
     }
 }

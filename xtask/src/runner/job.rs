@@ -28,14 +28,20 @@ pub(crate) enum Lane {
     Alone,
 }
 
+/// The command that a test's `#[ignore]` names, or the gate if it has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Suite {
+    Gate,
+    Soak,
+    Qualify,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
     /// For a test, `PACKAGE/TARGET::PATH`.
     pub(crate) name: String,
     pub(crate) lane: Lane,
-    pub(crate) is_soak_only: bool,
-    /// The soak starts this job even if its time is up.
-    pub(crate) ignores_deadline: bool,
+    pub(crate) suite: Suite,
     pub(crate) environment: BTreeMap<String, String>,
     program: PathBuf,
     arguments: Vec<String>,
@@ -66,8 +72,7 @@ impl Job {
         Self {
             name: name.to_owned(),
             lane,
-            is_soak_only: false,
-            ignores_deadline: false,
+            suite: Suite::Gate,
             environment: BTreeMap::new(),
             program,
             arguments: arguments.into_iter().map(str::to_owned).collect(),

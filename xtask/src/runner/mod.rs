@@ -17,12 +17,12 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-pub(crate) use discovery::build_tests;
-pub(crate) use job::{Job, Lane, Outcome};
+pub(crate) use discovery::{MOVED_SUFFIX, build_tests};
+pub(crate) use job::{Job, Lane, Outcome, Suite};
 pub(crate) use report::Report;
 pub(crate) use selection::Selection;
 
@@ -33,18 +33,16 @@ pub(crate) struct Limits {
     processors: usize,
     /// A job that runs for longer is killed and fails.
     timeout: Duration,
-    /// After this time, only jobs that ignore the deadline start.
-    deadline: Option<Instant>,
 }
 
 impl Limits {
     pub(crate) fn gate() -> Self {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { processors, timeout: Duration::from_secs(30 * 60), deadline: None }
+        Self { processors, timeout: Duration::from_secs(30 * 60) }
     }
 
-    pub(crate) fn soak(deadline: Instant) -> Self {
-        Self { timeout: Duration::from_secs(60 * 60), deadline: Some(deadline), ..Self::gate() }
+    pub(crate) fn qualification() -> Self {
+        Self { timeout: Duration::from_secs(90 * 60), ..Self::gate() }
     }
 
     pub(crate) fn one_at_a_time() -> Self {
@@ -73,13 +71,12 @@ const SERVER_TESTS_PER_PROCESSOR: usize = 2;
 const CLUSTER_LOAD: usize = 3;
 
 /// Runs the jobs of each lane in order, and passes each outcome to `finished`.
-/// Returns the number of jobs that had not started at the deadline.
 pub(crate) fn run(
     root: &Path,
     jobs: Vec<Job>,
     limits: Limits,
     mut finished: impl FnMut(Outcome),
-) -> Result<usize> {
+) -> Result<()> {
     static STARTED: AtomicUsize = AtomicUsize::new(0);
     let logs = crate::cargo::target_directory(root).join("test-logs");
     std::fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
@@ -89,10 +86,7 @@ pub(crate) fn run(
     let mut running: Vec<Lane> = Vec::new();
     let (sender, outcomes) = mpsc::channel();
     loop {
-        let is_late = limits.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        while let Some(index) = waiting
-            .iter()
-            .position(|job| (job.ignores_deadline || !is_late) && limits.admits(job.lane, &running))
+        while let Some(index) = waiting.iter().position(|job| limits.admits(job.lane, &running))
             && let Some(job) = waiting.remove(index)
         {
             running.push(job.lane);
@@ -105,7 +99,7 @@ pub(crate) fn run(
             std::thread::spawn(move || sender.send(job.run(&log, timeout)).is_ok());
         }
         if running.is_empty() {
-            return Ok(waiting.len());
+            return Ok(());
         }
         let outcome = outcomes.recv()?;
         if let Some(index) = running.iter().position(|lane| *lane == outcome.job.lane) {
@@ -123,15 +117,15 @@ mod tests {
         Job::new(text, Lane::Server, "sh".into(), ["-c", text], Path::new("."), format!("again {text}"))
     }
 
-    fn run_jobs(jobs: Vec<Job>, limits: Limits) -> (Report, usize) {
+    fn run_jobs(jobs: Vec<Job>, limits: Limits) -> Report {
         let mut report = Report::default();
-        let not_started = run(&crate::root(), jobs, limits, |outcome| report.add(outcome)).unwrap();
-        (report, not_started)
+        run(&crate::root(), jobs, limits, |outcome| report.add(outcome)).unwrap();
+        report
     }
 
     #[test]
     fn a_failure_does_not_stop_the_run_and_is_named_at_the_end_with_its_command() {
-        let (report, _) = run_jobs(
+        let report = run_jobs(
             ["exit 3", "true", "echo 'SKIPPED: no disk'"].map(script).into(),
             Limits::one_at_a_time(),
         );
@@ -152,24 +146,16 @@ mod tests {
     #[test]
     fn the_cpu_time_of_a_job_includes_its_children() {
         // The kernel kills the subshell after a second of CPU time.
-        let (report, _) = run_jobs(vec![script("(ulimit -t 1; while :; do :; done); false")], Limits::gate());
+        let report = run_jobs(vec![script("(ulimit -t 1; while :; do :; done); false")], Limits::gate());
         assert!(report.failures().next().unwrap().cpu >= Duration::from_millis(100));
     }
 
     #[test]
     fn a_job_that_hangs_is_killed_and_fails() {
-        let (report, _) = run_jobs(
+        let report = run_jobs(
             ["exec sleep 600"].map(script).into(),
             Limits { timeout: Duration::ZERO, ..Limits::gate() },
         );
         assert!(report.failures().next().unwrap().output.contains("killed after"));
-    }
-
-    #[test]
-    fn after_the_deadline_only_a_job_that_ignores_it_starts() {
-        let mut jobs = vec![script("false"), script("true")];
-        jobs[1].ignores_deadline = true;
-        let (report, not_started) = run_jobs(jobs, Limits::soak(Instant::now()));
-        assert_eq!((report.counts().as_str(), not_started), ("1 passed, 0 failed, 0 skipped", 1));
     }
 }

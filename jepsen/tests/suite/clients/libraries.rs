@@ -27,13 +27,13 @@ fn run(interpreter: &str, script: &str, variable: &str, library: &str) -> anyhow
 }
 
 #[test]
-#[ignore = "soak: needs a library from PyPI"]
+#[ignore = "qualify: needs a library from PyPI"]
 fn imapclient_uses_binary_previews_threads_and_utf8() -> anyhow::Result<()> {
     run("python3", "imapclient_session.py", "PYTHONPATH", "imapclient")
 }
 
 #[test]
-#[ignore = "soak: needs a library from npm"]
+#[ignore = "qualify: needs a library from npm"]
 fn imapflow_uses_compression_binary_and_utf8() -> anyhow::Result<()> {
     run("node", "imapflow_session.cjs", "NODE_PATH", "imapflow/node_modules")
 }

@@ -262,7 +262,7 @@ fn searches_scan_while_the_cluster_does_not_answer() {
 }
 
 #[test]
-#[ignore = "soak: starts OpenSearch, which needs a minute and a gigabyte"]
+#[ignore = "qualify: starts OpenSearch, which needs a minute and a gigabyte"]
 fn opensearch_agrees_with_a_scan() {
     use std::os::unix::process::CommandExt as _;
     let prefix = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("opensearch");

@@ -106,7 +106,7 @@ fn an_account_waiting_for_missing_journal_records_is_not_moved() {
 }
 
 #[test]
-#[ignore = "soak: fills a large account first"]
+#[ignore = "qualify: fills a large account first"]
 fn a_new_owner_loads_only_part_of_a_large_index_to_select_a_mailbox() {
     const THOUSANDS: usize = 10;
     let (mut nodes, ada) = (Nodes::prepare(3, 3, 1), user(0));

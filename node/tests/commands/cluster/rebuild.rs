@@ -23,13 +23,13 @@ fn newest_segment(home: &Path) -> PathBuf {
 }
 
 #[test]
-#[ignore = "soak: founds and rebuilds a site, which takes a minute"]
+#[ignore = "qualify: founds and rebuilds a site, which takes a minute"]
 fn a_site_that_lost_every_state_dir_is_rebuilt_and_all_mail_is_there_under_its_uids() {
     lose_and_rebuild(1, 1);
 }
 
 #[test]
-#[ignore = "soak: founds and rebuilds several Raft groups, which takes a minute"]
+#[ignore = "qualify: founds and rebuilds several Raft groups, which takes a minute"]
 fn a_site_can_be_rebuilt_with_a_different_number_of_raft_groups() {
     lose_and_rebuild(4, 3);
 }

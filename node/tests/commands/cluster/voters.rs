@@ -59,7 +59,7 @@ fn a_running_site_takes_a_limit_and_replaces_a_voter_that_stays_away() {
 }
 
 #[test]
-#[ignore = "soak: founds and recovers a site of five"]
+#[ignore = "qualify: founds and recovers a site of five"]
 fn a_learner_recovers_a_site_whose_voters_are_gone() {
     let mut nodes = Nodes::prepare(5, 5, 1);
     limit_voters(&nodes, 1..=5);
@@ -85,7 +85,7 @@ fn a_learner_recovers_a_site_whose_voters_are_gone() {
 }
 
 #[test]
-#[ignore = "soak: founds and rebuilds a site of five"]
+#[ignore = "qualify: founds and rebuilds a site of five"]
 fn a_rebuilt_site_has_no_more_voters_than_before() {
     let mut nodes = Nodes::prepare(5, 5, 1);
     limit_voters(&nodes, 1..=5);

@@ -175,7 +175,7 @@ fn the_default_of_dovecot_2_3_switches() {
 }
 
 #[test]
-#[ignore = "soak: the gate runs the default of Dovecot 2.3"]
+#[ignore = "qualify: the gate runs the default of Dovecot 2.3"]
 fn the_default_of_dovecot_2_4_switches_and_takes_lmtp() {
     let Some(machine) = switch(true) else { return };
     machine.run("postconf mailbox_transport=lmtp:unix:/run/dovecot/lmtp; postfix stop; postfix start");

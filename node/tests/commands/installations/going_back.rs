@@ -89,7 +89,7 @@ fn a_maildir_is_handed_back_with_its_lists_apart_and_adopted_again() {
 }
 
 #[test]
-#[ignore = "soak: the gate hands one installation back"]
+#[ignore = "qualify: the gate hands one installation back"]
 fn stores_inside_and_around_the_home_are_handed_back() {
     for location in [MAILDIR, MDBOX, "sdbox:~/sdbox", "mdbox:~"] {
         check_hand_back(location, "");
@@ -100,7 +100,7 @@ fn stores_inside_and_around_the_home_are_handed_back() {
 }
 
 #[test]
-#[ignore = "soak: the gate hands one installation back"]
+#[ignore = "qualify: the gate hands one installation back"]
 fn stores_and_scripts_apart_from_the_home_are_handed_back() {
     let scripts = "plugin {\n  sieve = file:@DIR@/vmail/sieve/%u/all;active=@DIR@/vmail/sieve/%u/active\n}\n";
     check_hand_back("maildir:@DIR@/vmail/stores/%u", scripts);
@@ -109,7 +109,7 @@ fn stores_and_scripts_apart_from_the_home_are_handed_back() {
 }
 
 #[test]
-#[ignore = "soak: the gate hands one installation back"]
+#[ignore = "qualify: the gate hands one installation back"]
 fn maildirs_with_other_layouts_are_handed_back() {
     check_hand_back("maildir:~/Maildir:LAYOUT=fs", "");
     check_hand_back("maildir:~/Maildir:INBOX=~/Maildir/.INBOX", "");
@@ -176,7 +176,7 @@ fn an_mdbox_that_dovecot_has_served_again_is_deferred_and_then_gets_the_mail_of_
 }
 
 #[test]
-#[ignore = "soak: the gate goes back in two ways"]
+#[ignore = "qualify: the gate goes back in two ways"]
 fn other_stores_that_dovecot_has_served_again_are_deferred() {
     check_going_back(MAILDIR, Way::OldStore);
     check_going_back(MDBOX, Way::Export);
@@ -227,7 +227,7 @@ fn a_maildir_keeps_its_files_and_all_that_roost_does_not_serve() {
 }
 
 #[test]
-#[ignore = "soak: the gate goes back in two ways"]
+#[ignore = "qualify: the gate goes back in two ways"]
 fn each_change_to_an_old_mdbox_defers_its_user() {
     for commands in [
         &["SELECT Old", "STORE 1 FLAGS (\\Answered)"][..],

@@ -55,7 +55,7 @@ fn docker_mailserver() {
 }
 
 #[test]
-#[ignore = "soak: it starts a database and Dovecot"]
+#[ignore = "qualify: it starts a database and Dovecot"]
 fn iredmail() {
     let Some(database) = DatabaseProcess::mariadb() else { return };
     let Some(site) = Installation::switched(include_str!("iredmail.txt"), Some(&database), &["master user"])
@@ -74,7 +74,7 @@ fn iredmail() {
 }
 
 #[test]
-#[ignore = "soak: it starts a database and Dovecot"]
+#[ignore = "qualify: it starts a database and Dovecot"]
 fn ispconfig() {
     let Some(database) = DatabaseProcess::mariadb() else { return };
     let Some(site) = Installation::switched(include_str!("ispconfig.txt"), Some(&database), &[]) else {
@@ -87,7 +87,7 @@ fn ispconfig() {
 }
 
 #[test]
-#[ignore = "soak: it starts a database and Dovecot"]
+#[ignore = "qualify: it starts a database and Dovecot"]
 fn modoboa() {
     let Some(database) = DatabaseProcess::postgres() else { return };
     let Some(site) = Installation::switched(include_str!("modoboa.txt"), Some(&database), &[]) else {
@@ -99,7 +99,7 @@ fn modoboa() {
 }
 
 #[test]
-#[ignore = "soak: it starts a database and Dovecot"]
+#[ignore = "qualify: it starts a database and Dovecot"]
 fn postfixadmin() {
     let Some(database) = DatabaseProcess::postgres() else { return };
     let Some(site) = Installation::switched(include_str!("postfixadmin.txt"), Some(&database), &[]) else {
@@ -109,7 +109,7 @@ fn postfixadmin() {
 }
 
 #[test]
-#[ignore = "soak: it starts a database and Dovecot"]
+#[ignore = "qualify: it starts a database and Dovecot"]
 fn ispmail() {
     let Some(database) = DatabaseProcess::mariadb() else { return };
     let Some(site) = Installation::switched(include_str!("ispmail.txt"), Some(&database), &[]) else {
@@ -119,7 +119,7 @@ fn ispmail() {
 }
 
 #[test]
-#[ignore = "soak: it starts a database and Dovecot"]
+#[ignore = "qualify: it starts a database and Dovecot"]
 fn yunohost() {
     let entry = "dn: uid=ada,o=mail\nobjectClass: inetOrgPerson\ncn: x\nsn: x\nuserPassword: secret\nroomNumber: 5M\n";
     let Some(database) = DatabaseProcess::slapd(entry) else { return };
@@ -131,7 +131,7 @@ fn yunohost() {
 }
 
 #[test]
-#[ignore = "soak: the gate runs two installations"]
+#[ignore = "qualify: the gate runs two installations"]
 fn nixos() {
     let Some(site) = Installation::switched(include_str!("nixos.txt"), None, &[]) else { return };
     site.deliver(GRACE, "own");
@@ -139,7 +139,7 @@ fn nixos() {
 }
 
 #[test]
-#[ignore = "soak: the gate runs two installations"]
+#[ignore = "qualify: the gate runs two installations"]
 fn mailu() {
     let Some(mut site) = Installation::switched(include_str!("mailu.txt"), None, &[]) else { return };
     assert!(site.node.roost(&["quota", "get", "-A"]).ok().contains(GRACE));
@@ -152,7 +152,7 @@ fn mailu() {
 }
 
 #[test]
-#[ignore = "soak: the gate runs two installations"]
+#[ignore = "qualify: the gate runs two installations"]
 fn other_kinds_of_storage() {
     for (files, key) in [
         (include_str!("mbox.txt"), "mbox:"),

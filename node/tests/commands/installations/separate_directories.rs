@@ -26,7 +26,7 @@ fn a_maildir_keeps_its_uids_and_subscriptions_and_a_new_domain_works_at_once() {
 }
 
 #[test]
-#[ignore = "soak: the gate runs two installations"]
+#[ignore = "qualify: the gate runs two installations"]
 fn dbox_stores_keep_their_flags() {
     for files in [
         HASHED.to_owned(),

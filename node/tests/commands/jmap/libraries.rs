@@ -80,26 +80,26 @@ fn use_python(name: &str) {
 }
 
 #[test]
-#[ignore = "soak: needs a library from PyPI"]
+#[ignore = "qualify: needs a library from PyPI"]
 fn jmaplib_works() {
     use_python("with_jmaplib.py");
 }
 
 #[test]
-#[ignore = "soak: needs a library from PyPI"]
+#[ignore = "qualify: needs a library from PyPI"]
 fn jmapc_works_over_https() {
     use_python("with_jmapc.py");
 }
 
 #[test]
-#[ignore = "soak: needs a library from npm"]
+#[ignore = "qualify: needs a library from npm"]
 fn jmap_jam_works_with_a_token() {
     let library = installed("jmap-jam").join("node_modules/jmap-jam/dist/index.js");
     use_library("jmap-jam", Command::new("node").arg(script("with_jam.mjs")).env("JMAP_JAM", library));
 }
 
 #[test]
-#[ignore = "soak: needs linters from PyPI and npm"]
+#[ignore = "qualify: needs linters from PyPI and npm"]
 fn the_client_scripts_pass_their_checks() {
     let python = installed("python-checks");
     let javascript = installed("javascript");

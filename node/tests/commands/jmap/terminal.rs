@@ -65,7 +65,7 @@ impl Drop for Terminal {
 }
 
 #[test]
-#[ignore = "soak: needs a package of Debian 13"]
+#[ignore = "qualify: needs a package of Debian 13"]
 fn aerc_works() {
     check_client(PACKAGE, MAILBOXES, |server, https| {
         let node = &server.node;
@@ -100,7 +100,7 @@ fn aerc_works() {
 }
 
 #[test]
-#[ignore = "soak: needs a package of Debian 13"]
+#[ignore = "qualify: needs a package of Debian 13"]
 fn meli_works() {
     check_client(PACKAGE, MAILBOXES, |server, _| {
         let node = &server.node;

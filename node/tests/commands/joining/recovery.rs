@@ -79,7 +79,7 @@ fn a_site_that_was_set_up_by_hand_recovers_without_an_edit() {
 }
 
 #[test]
-#[ignore = "soak: a recovery on NFS waits 90 seconds"]
+#[ignore = "qualify: a recovery on NFS waits 90 seconds"]
 fn a_majority_that_was_only_paused_acknowledges_nothing_after_a_recovery_on_nfs() {
     if !nfs_mount::is_available() {
         return;

@@ -167,7 +167,7 @@ fn a_panel_backs_up_and_restores_inside_the_sandbox() {
 }
 
 #[test]
-#[ignore = "soak: it needs Schemathesis"]
+#[ignore = "qualify: it needs Schemathesis"]
 fn schemathesis_finds_nothing() {
     // The availability check expects a renamed mailbox to keep its old name, so the two run separately.
     // So do the use-after-free check and the deletion of an account, whose user remains and still has a quota.

@@ -138,7 +138,7 @@ fn the_alerts_and_the_grafana_panels_are_valid_and_use_existing_metrics() {
 }
 
 #[test]
-#[ignore = "soak: it needs TypeScript and oxlint"]
+#[ignore = "qualify: it needs TypeScript and oxlint"]
 fn the_scripts_of_the_dashboard_and_the_console_pass_their_checks() {
     let Some(packages) = installed("javascript") else { return };
     let console = ["page", "api", "user", "site", "main"].map(|name| format!("console/{name}.js"));

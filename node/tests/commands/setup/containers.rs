@@ -23,25 +23,25 @@ fn run_scenario(name: &str) {
 }
 
 #[test]
-#[ignore = "soak: it builds the images"]
+#[ignore = "qualify: it builds the images"]
 fn the_image_runs_as_any_user_and_the_compose_files_serve_mail() {
     run_scenario("compose");
 }
 
 #[test]
-#[ignore = "soak: it builds the image, and runs a kube-apiserver"]
+#[ignore = "qualify: it builds the image, and runs a kube-apiserver"]
 fn the_chart_refuses_no_mail_through_updates_scaling_and_a_lost_state() {
     run_scenario("life-cycle");
 }
 
 #[test]
-#[ignore = "soak: it builds the image, and runs a kube-apiserver"]
+#[ignore = "qualify: it builds the image, and runs a kube-apiserver"]
 fn the_chart_refuses_wrong_values_and_has_edges_a_peer_site_and_backups() {
     run_scenario("options");
 }
 
 #[test]
-#[ignore = "soak: needs linters from PyPI"]
+#[ignore = "qualify: needs linters from PyPI"]
 fn the_scripts_pass_their_checks() {
     let checks = in_target("python-checks");
     if !has_tool(checks.join("bin/mypy").to_str().unwrap()) {

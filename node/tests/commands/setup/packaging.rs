@@ -70,7 +70,7 @@ fn the_shell_scripts_pass_shellcheck() {
 }
 
 #[test]
-#[ignore = "soak: it compresses the binary twice"]
+#[ignore = "qualify: it compresses the binary twice"]
 fn the_installed_package_serves_mail_and_forms_the_cluster_of_the_manual() {
     let Some(directory) = packages(&["/usr/bin/systemd-analyze", "/usr/bin/rpmbuild"]) else { return };
     for format in ["deb", "rpm"] {
@@ -90,7 +90,7 @@ fn the_installed_package_serves_mail_and_forms_the_cluster_of_the_manual() {
 }
 
 #[test]
-#[ignore = "soak: it makes a Debian tree, and boots it"]
+#[ignore = "qualify: it makes a Debian tree, and boots it"]
 fn the_units_run_under_a_real_systemd_with_landlock() {
     let Some(directory) = packages(&["/usr/bin/systemd-nspawn", "/usr/sbin/debootstrap"]) else { return };
 

@@ -262,7 +262,7 @@ fn new_mail_becomes_visible_although_the_home_site_cannot_open_the_account() {
 /// The operations that site b lacks are no longer in any journal, but most of the account is the same at both
 /// sites.
 #[test]
-#[ignore = "soak: makes thousands of changes"]
+#[ignore = "qualify: makes thousands of changes"]
 fn a_peer_behind_the_retained_journal_is_sent_only_the_differences() {
     let sites = start(GRACE, 3);
     let before = sites.converge(GRACE, 3).len();

@@ -16,7 +16,7 @@ impl Node {
 
 /// Takes over a minute, because that is the alarm's threshold.
 #[test]
-#[ignore = "soak: waits for an alarm that takes a minute"]
+#[ignore = "qualify: waits for an alarm that takes a minute"]
 fn the_lag_alarm_fires_after_a_minute_and_clears_when_the_peer_catches_up() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     assert!(a.deliver_to(ADA, "before").starts_with("250 "));

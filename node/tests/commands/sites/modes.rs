@@ -281,7 +281,7 @@ fn an_account_that_one_site_cannot_open_holds_up_no_other() {
 
 /// The seventh retry comes after 63 s, and the eighth a minute later.
 #[test]
-#[ignore = "soak: waits for the longest delay between retries"]
+#[ignore = "qualify: waits for the longest delay between retries"]
 fn a_parked_account_is_sent_as_soon_as_the_peer_opens_it() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     assert!(a.deliver_to(GRACE, "one").starts_with("250 "));

@@ -57,7 +57,7 @@ fn dovecot_and_roost_read_each_others_mdbox() {
 }
 
 #[test]
-#[ignore = "soak: the gate checks the usual combinations"]
+#[ignore = "qualify: the gate checks the usual combinations"]
 fn dovecot_and_roost_agree_on_the_other_methods_and_curves() {
     exchange_with_dovecot("sdbox", "zstd", "ecparam -name secp521r1 -genkey");
     exchange_with_dovecot("maildir", "gz", "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384");

@@ -1,6 +1,6 @@
 //! Kills a node at the file operations of a deletion, a merge and a rename. The result is the old state or the new.
 //!
-//! The gate takes a few of the steps. The soak takes each one, and so does `ROOST_KILL_STEPS=1000`.
+//! The gate takes a few of the steps. Qualification takes each one, and so does `ROOST_KILL_STEPS=1000`.
 
 use nix::sys::signal::Signal;
 

@@ -210,7 +210,7 @@ fn a_recovered_site_takes_only_unreplicated_mail_from_its_bucket() {
 }
 
 #[test]
-#[ignore = "soak: each node waits a minute to rule out a stale view"]
+#[ignore = "qualify: each node waits a minute to rule out a stale view"]
 fn one_command_serves_the_older_homes_of_a_cluster() {
     const USERS: usize = 2;
     let mut nodes = Nodes::start(USERS);

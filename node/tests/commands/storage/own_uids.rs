@@ -102,7 +102,7 @@ fn encryption_and_a_second_site_work() {
 }
 
 #[test]
-#[ignore = "soak: it starts an S3 server"]
+#[ignore = "qualify: it starts an S3 server"]
 fn objects_work() {
     let Some(server) = DatabaseProcess::minio(false) else { return };
     let keys = bucket_keys(([127, 0, 0, 1], server.port).into()) + "format = \"objects\"";
@@ -199,7 +199,7 @@ fn a_link_or_a_forged_state_directory_reaches_no_other_account() {
 }
 
 #[test]
-#[ignore = "soak: founds and rebuilds a site, which takes a minute"]
+#[ignore = "qualify: founds and rebuilds a site, which takes a minute"]
 fn a_cluster_fails_over_and_is_rebuilt() {
     if !has_root() {
         return;

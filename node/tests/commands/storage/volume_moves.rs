@@ -296,7 +296,7 @@ fn the_operators_copy_becomes_the_home_only_if_it_lacks_nothing() {
     wait_for_verdict(&node, "OK: well");
 }
 
-/// The gate takes a few of the steps. The soak takes each one, and so does `ROOST_KILL_STEPS=1000`.
+/// The gate takes a few of the steps. Qualification takes each one, and so does `ROOST_KILL_STEPS=1000`.
 #[test]
 fn a_kill_at_any_step_leaves_a_whole_home_and_a_repeat_finishes_the_move() {
     let Some(mounts) = Mounts::of(&["v", "w"]).filter(|_| is_possible()) else { return };
@@ -391,7 +391,7 @@ fn a_stale_owners_switch_is_undone() {
 }
 
 #[test]
-#[ignore = "soak: adopts and copies 100,000 messages"]
+#[ignore = "qualify: adopts and copies 100,000 messages"]
 fn the_pause_for_a_large_account_is_short() {
     const MESSAGES: usize = 100_000;
     let Some(mounts) = Mounts::of(&[]) else { return };

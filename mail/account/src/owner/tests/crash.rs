@@ -183,7 +183,7 @@ fn same(fs: Arc<dyn Fs>) -> Arc<dyn Fs> {
 }
 
 #[test]
-#[ignore = "soak: the gate does the same on a shared volume and in dbox stores"]
+#[ignore = "qualify: the gate does the same on a shared volume and in dbox stores"]
 fn acknowledged_changes_survive_a_crash_at_every_operation_on_a_private_volume() {
     let wrong = crash_everywhere((StoreKind::Maildir, Volume::Private), 1, same);
     assert!(wrong.is_empty(), "{} wrong, first: {}", wrong.len(), wrong[0]);

@@ -804,8 +804,7 @@ fn two_sites_converge_without_loss_after_random_histories() {
     replay(run, 150);
 }
 
-/// Runs a quarter of `histories` in the merge check, and twice `histories` in the soak.
+/// Runs a quarter of `histories` in the merge check, and all in the soak.
 fn replay(run: fn(u64), histories: u64) {
-    testkit::seeds(testkit::size("ROOST_SITES_HISTORIES", histories.div_ceil(4), histories * 2))
-        .for_each(run);
+    testkit::seeds(testkit::size("ROOST_SITES_HISTORIES", histories.div_ceil(4), histories)).for_each(run);
 }

@@ -144,7 +144,7 @@ fn assert_all_once(owner: &Owner) {
 }
 
 #[test]
-#[ignore = "soak: replays thousands of steps"]
+#[ignore = "qualify: replays thousands of steps"]
 fn a_fault_at_any_step_of_journal_recovery_keeps_adopted_and_new_mail_exactly_once() {
     for kind in BOXES {
         let world = without_journal(kind, Volume::Private);
@@ -197,7 +197,7 @@ fn no_uid_is_reused_after_a_journal_loss_with_a_maildir_beside_the_legacy_store(
 /// A Maildir has no marker for an unfinished search, so only the journal can show the next owner that there
 /// was a loss.
 #[test]
-#[ignore = "soak: replays thousands of steps"]
+#[ignore = "qualify: replays thousands of steps"]
 fn resuming_an_interrupted_adoption_after_a_loss_reuses_no_uid() {
     for (kind, volume) in BOXES.into_iter().zip([Volume::Shared, Volume::Private]) {
         let mut world = legacy_world(kind, volume);
@@ -449,7 +449,7 @@ fn readopting_unindexed_messages_keeps_uidvalidity_unless_some_were_purged() {
 }
 
 #[test]
-#[ignore = "soak: replays thousands of steps"]
+#[ignore = "qualify: replays thousands of steps"]
 fn a_fault_at_any_step_of_a_legacy_purge_loses_no_mail_and_the_next_purge_frees_the_space() {
     for kind in BOXES {
         let saved = SavedWorld::of(purgeable_legacy(kind));

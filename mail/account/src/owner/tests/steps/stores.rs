@@ -265,7 +265,7 @@ fn a_mailbox_added_after_adoption_gets_new_modseqs() {
 }
 
 #[test]
-#[ignore = "soak: replays thousands of steps"]
+#[ignore = "qualify: replays thousands of steps"]
 fn maildir_adoption_gives_the_same_result_after_a_fault_at_any_step() {
     adopt_at_every_step(StoreKind::Maildir, "Maildir");
 }

@@ -49,7 +49,7 @@ fn two_sites_converge_after_any_six_moves_and_removals() {
 }
 
 #[test]
-#[ignore = "soak: explores millions of histories"]
+#[ignore = "qualify: explores millions of histories"]
 fn three_sites_converge_after_any_six_moves_and_removals() {
     check_exhaustively(&PLACES, SearchBounds { sites: 3, operations: 6, merged: 4 });
 }

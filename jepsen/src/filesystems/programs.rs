@@ -1,4 +1,4 @@
-//! The programs of GlusterFS, Ceph and NFS-Ganesha, which the soak unpacks into `target/filesystems`.
+//! The programs of GlusterFS, Ceph and NFS-Ganesha, which qualification unpacks into `target/filesystems`.
 //!
 //! Installing their packages would enable file servers and a port mapper on the machine. The programs load their
 //! modules from fixed paths, so a run lays the unpacked tree over `/usr`, in its private mount namespace.
@@ -19,7 +19,7 @@ fn unpacked() -> Option<PathBuf> {
 }
 
 pub(crate) fn missing() -> Option<MissingPrerequisite> {
-    let remedy = "it with `cargo xtask packages --soak`";
+    let remedy = "it with `cargo xtask packages --qualify`";
     unpacked().is_none().then_some(MissingPrerequisite::Tool("target/filesystems", remedy))
 }
 

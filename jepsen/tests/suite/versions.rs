@@ -1,6 +1,6 @@
 //! The last release beside this build: a rolling upgrade and a rollback under load, in one site and across two.
 //!
-//! These tests never skip. `cargo xtask soak` builds the release and names its binary in `ROOST_PREVIOUS_BIN`.
+//! These tests never skip. `cargo xtask qualify` builds the release and names its binary in `ROOST_PREVIOUS_BIN`.
 
 use anyhow::Context as _;
 use jepsen::hosts::missing;
@@ -12,7 +12,7 @@ const NO_WAY_BACK: &str = "no way back to";
 
 fn run_versions(sites: &str) -> anyhow::Result<()> {
     let previous = std::env::var("ROOST_PREVIOUS_BIN")
-        .context("ROOST_PREVIOUS_BIN must name the last release's binary; `cargo xtask soak` sets it")?;
+        .context("ROOST_PREVIOUS_BIN must name the last release's binary; `cargo xtask qualify` sets it")?;
     if let Some(why) = missing() {
         return Err(why).context("the run beside the last release cannot be skipped");
     }

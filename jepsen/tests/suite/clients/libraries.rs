@@ -10,7 +10,9 @@ use jepsen::server::{Setup, password, user};
 fn run(interpreter: &str, script: &str, variable: &str, library: &str) -> anyhow::Result<()> {
     let library = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(library);
     if !library.exists() {
-        testkit::skip_unsupported("the library is missing; the soak installs it with pip or npm");
+        testkit::skip_unsupported(
+            "the library is missing; `cargo xtask qualify` installs it with pip or npm",
+        );
         return Ok(());
     }
     let Some(server) = server_for(&[interpreter], Setup::from_environment())? else { return Ok(()) };

@@ -268,7 +268,7 @@ fn opensearch_agrees_with_a_scan() {
     let prefix = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("opensearch");
     if !prefix.exists() {
         return testkit::skip_unsupported(
-            "OpenSearch is missing; the soak installs it if micromamba is on the PATH",
+            "OpenSearch is missing; `cargo xtask qualify` installs it if micromamba is on the PATH",
         );
     }
     let (home, user, [http, transport]) =

@@ -27,7 +27,7 @@ fn script(name: &str) -> String {
 /// Runs a client, which gets the node and its address for HTTPS. It must read and file "Tables", and send "Thanks".
 pub(super) fn check_client(package: &str, sections: &str, client: impl FnOnce(&Server, SocketAddr)) {
     if !installed(package).exists() || !Postfix::can_start() {
-        return testkit::skip_unsupported("the client or Postfix is missing; the soak installs them");
+        return testkit::skip_unsupported("the client or Postfix is missing; qualification installs them");
     }
     let [smtp, https] = addresses();
     let mut server = Server::start_adding(&format!("[jmap]\nsubmission = \"{smtp}\"\n{sections}"));
@@ -104,7 +104,7 @@ fn the_client_scripts_pass_their_checks() {
     let python = installed("python-checks");
     let javascript = installed("javascript");
     if !python.exists() || !javascript.exists() {
-        return testkit::skip_unsupported("the linters are missing; the soak installs them");
+        return testkit::skip_unsupported("the linters are missing; qualification installs them");
     }
 
     for (tool, flags) in [

@@ -27,11 +27,11 @@ fn curl(words: &[&str]) -> String {
     output(Command::new("curl").args(["-sSkg", "--noproxy", "*"]).args(words)).ok()
 }
 
-/// A directory that the soak installs below `target`.
+/// A directory that qualification installs below `target`.
 fn installed(name: &str) -> Option<PathBuf> {
     let path = Path::new(ROOST).ancestors().nth(2).unwrap().join(name);
     if !path.exists() {
-        testkit::skip_unsupported(&format!("{name} is not installed; `cargo xtask soak` installs it"));
+        testkit::skip_unsupported(&format!("{name} is not installed; `cargo xtask qualify` installs it"));
     }
     path.exists().then_some(path)
 }

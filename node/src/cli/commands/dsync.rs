@@ -58,7 +58,7 @@ pub(crate) struct PlanArgs {
 pub(crate) struct RunArgs {
     #[command(flatten)]
     source: Box<SourceArgs>,
-    /// Allow removing more than 100 messages and more than 5 % of an account, or a mailbox that a peer site
+    /// Allow removing over 100 messages and 5 % of an account, over 20 and most of it, or a mailbox that a peer site
     /// has no record of
     #[arg(long)]
     yes: bool,

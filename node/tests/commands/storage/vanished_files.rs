@@ -126,3 +126,25 @@ fn messages_without_files_use_no_quota() {
     assert_eq!(node.roost(&["quota", "get", ADA, "--json"]).json()["messages"]["used"], 3);
     assert_eq!(node.count_in("INBOX"), 113);
 }
+
+#[test]
+fn the_peer_resends_the_files_of_a_small_account_or_of_one_folder_that_have_all_vanished() {
+    for others in [0, 40] {
+        let Pair { a, b, .. } = &mut pair([("", ""); 2]);
+        append(a, "other", others);
+        a.roost(&["mailbox", "create", "-u", ADA, "Kept"]).ok();
+        if others > 0 {
+            a.roost(&["move", ADA, "Kept", "all"]).ok();
+        }
+        append(a, "vanishing", 21);
+        wait_for_readable(b, 21 + others);
+
+        a.stop();
+        remove_files(a, "vanishing");
+        a.start_again();
+        scan(a);
+        assert_eq!(a.count_in("INBOX"), 21);
+        wait_for_readable(a, 21 + others);
+        assert_eq!(b.count_in("INBOX"), 21);
+    }
+}

@@ -15,8 +15,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use model::removals::is_mass_removal;
-use model::{BodyLocation, EntryId, MailboxId, MailboxName, Op, Uid};
+use model::removals::{is_emptying, is_mass_removal};
+use model::state::Mailbox;
+use model::{BodyLocation, EntryId, MailboxId, MailboxName, Op, SpecialUse, Uid};
 use store::format::dbox::is_unmounted;
 use store::heal::{DamageKind, Healed};
 use store::spool::Spooled;
@@ -83,7 +84,13 @@ impl Owner {
 
         let lately = self.scan.vanished.recent_removals(now);
         let messages = self.image.view_builder.used().messages;
-        let is_mass = |missing: usize| is_mass_removal(lately + missing as u64, lately + messages);
+        let in_mailbox = self.image.view_builder.view(&self.image.state, id).map_or(0, |view| view.len());
+        let special_use = self.image.state.mailbox(id).and_then(Mailbox::special_use);
+        let is_bin = matches!(special_use, Some(SpecialUse::Trash | SpecialUse::Junk));
+        let is_mass = |missing: usize| {
+            is_mass_removal(lately + missing as u64, lately + messages)
+                || (!is_bin && is_emptying(missing as u64, in_mailbox.into()))
+        };
         let is_emptied = self.scan.vanished.emptied.contains(&id) || self.setup.sites.is_standby();
         if !is_emptied && !is_mass(missing.len()) {
             self.scan.vanished.removed += missing.len() as u64;

@@ -61,14 +61,23 @@ fn shown(owner: &Owner, mailbox: &str) -> Vec<u32> {
 }
 
 #[test]
-fn up_to_a_hundred_missing_files_are_expunged_and_more_are_treated_as_lost() {
-    for (removed, left) in [(1, 149), (100, 50), (101, 150), (150, 150)] {
+fn a_few_missing_files_are_expunged_and_many_or_most_are_treated_as_lost() {
+    let cases = [
+        (250, 1, 249),
+        (250, 100, 150),
+        (250, 101, 250),
+        (150, 75, 75),
+        (150, 76, 150),
+        (20, 20, 0),
+        (21, 21, 21),
+    ];
+    for (all, removed, left) in cases {
         let mut world = World::new(Volume::Private);
         let mut owner = world.open();
-        fill(&mut world, &mut owner, "INBOX", 150);
+        fill(&mut world, &mut owner, "INBOX", all);
         take_away(&world, "new", removed);
         rescan(&mut world, &mut owner);
-        assert_eq!(owner.snapshot().messages, left, "{removed} of 150 were taken away");
+        assert_eq!(owner.snapshot().messages, left, "{removed} of {all} were taken away");
     }
 }
 

@@ -109,7 +109,7 @@ impl FileTree for Directory {
         self.fs.sync_dir(&directory)?;
 
         for name in names {
-            if_present(self.fs.unlink(&directory.join(name)))?;
+            if_present(self.fs.unlink_auxiliary(&directory.join(name)))?;
         }
         self.fs.sync_dir(&directory)
     }

@@ -1,6 +1,7 @@
 //! Simulates other programs ("neighbours") that use the same Maildir: an MDA that delivers into `new`, a
 //! client that renames files in `cur`, and an administrator who removes a file. They are unaware of Roost and
 //! work directly on the files.
+#![expect(clippy::disallowed_methods, reason = "removes messages as another program does")]
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -202,6 +202,7 @@ impl Fs for ProcessFs {
         Ok(())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "passes the call on")]
     fn unlink(&self, path: &Path) -> Result<()> {
         self.pass_to_change(path)?.unlink(path)?;
         self.trace.unlinked(path);

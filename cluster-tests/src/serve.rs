@@ -488,6 +488,7 @@ impl Sim {
 }
 
 /// Implements [`Mutant::UnlinkedBeforeWitness`].
+#[expect(clippy::disallowed_methods, reason = "it is a deliberate bug")]
 fn unlink_early(fs: &dyn Fs, owner: &Owner, requests: &[Request]) {
     let snapshot = owner.snapshot();
     let (reader, doomed) = (owner.reader(), requests.iter().filter_map(doomed));

@@ -26,7 +26,7 @@ pub trait Fs: Send + Sync + 'static {
     fn link(&self, from: &Path, to: &Path) -> Result<()>;
     /// Renames, replacing `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> Result<()>;
-    /// Removes a file's name.
+    /// Removes a file's name. Only `store::destroy` may call this; see [`Fs::unlink_auxiliary`].
     fn unlink(&self, path: &Path) -> Result<()>;
     /// Creates one directory, mode 0700. Fails with `Exists` if the name is taken.
     fn create_dir(&self, path: &Path) -> Result<()>;
@@ -62,6 +62,13 @@ pub trait Fs: Send + Sync + 'static {
     /// Gives `to` the mode of `from`, and its group if that is permitted. Simulated filesystems have neither.
     fn copy_permissions(&self, _from: &Path, _to: &Path) -> Result<()> {
         Ok(())
+    }
+
+    /// Removes a file that holds no mail. Refuses a path at which a store keeps messages.
+    #[expect(clippy::disallowed_methods, reason = "the path is no message's")]
+    fn unlink_auxiliary(&self, path: &Path) -> Result<()> {
+        crate::auxiliary::check(self, path)?;
+        self.unlink(path)
     }
 
     /// Whether the name exists.

@@ -166,6 +166,7 @@ impl Fs for IdentityFs {
         self.run(from, || self.fs.rename(from, to))
     }
 
+    #[expect(clippy::disallowed_methods, reason = "passes the call on")]
     fn unlink(&self, path: &Path) -> Result<()> {
         self.run(path, || self.fs.unlink(path))
     }

@@ -1,5 +1,5 @@
-//! A filesystem abstraction with the guarantees that a mail store needs, on local disks and on NFS. It
-//! contains no mail logic.
+//! A filesystem abstraction with the guarantees that a mail store needs, on local disks and on NFS. Of
+//! mail, it knows only where messages lie, so that [`auxiliary`] can refuse to remove them.
 //!
 //! Every component that stores data is given an [`Fs`]. [`disk`] implements it with the operating system.
 //! [`sim`] is a seeded in-memory implementation that loses or tears unsynced data in a crash. Simulated hosts
@@ -7,6 +7,7 @@
 //!
 //! Other crates do not call `std::fs`. Clippy's `disallowed_methods` lint enforces this.
 
+pub mod auxiliary;
 mod cached_stat;
 pub mod disk;
 pub mod error;
@@ -23,6 +24,7 @@ mod revalidation;
 pub mod sim;
 pub mod traffic;
 
+pub use auxiliary::remove_auxiliary_tree;
 pub use disk::DiskFs;
 pub use error::{Error, ErrorKind, Result};
 pub use fs::{DirEntry, EntryKind, File, Fs, Inodes, Metadata, Space};

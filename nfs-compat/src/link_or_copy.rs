@@ -2,6 +2,10 @@
 //!
 //! Invariant: as with a link, the new name is never replaced, and never shows a part of the file. It is durable once
 //! its directory is synced.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "removes only its own temporary file, which may lie among messages"
+)]
 
 use std::path::Path;
 

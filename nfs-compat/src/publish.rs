@@ -7,6 +7,10 @@
 //!   create, they write identical bytes.
 //! - [`is_temporary`] recognizes temporary files left by a crash. The directory's owner may remove them when
 //!   no publication is in progress.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "removes only its own temporary file, which may lie among messages"
+)]
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
@@ -40,7 +44,7 @@ pub fn publish_new(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> R
 
 /// Replaces a file whose readers verify it and can do without it. This is neither atomic nor durable.
 pub fn replace_unsynced(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> Result<()> {
-    match fs.unlink(path) {
+    match fs.unlink_auxiliary(path) {
         Err(error) if !error.is_not_found() => Err(error),
         Ok(()) | Err(_) => fs.create(path)?.write_at(bytes, 0),
     }

@@ -64,7 +64,7 @@ impl Replicator {
 
     /// Blocking.
     fn end_refill(&self, source: &str) -> Result<()> {
-        match self.fs.unlink(&self.directory.join(MARKER)) {
+        match self.fs.unlink_auxiliary(&self.directory.join(MARKER)) {
             Err(error) if !error.is_not_found() => return Err(error),
             Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
         }

@@ -498,7 +498,7 @@ impl Replicator {
         if pause {
             publish::publish(&*self.fs, &self.directory, &name, PAUSED_CONTENTS)?;
         } else {
-            match self.fs.unlink(&self.directory.join(name)) {
+            match self.fs.unlink_auxiliary(&self.directory.join(name)) {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
             }

@@ -74,7 +74,7 @@ impl Standby {
         if promote {
             publish::publish(&*self.fs, &self.directory, PROMOTED, PROMOTED_CONTENTS)?;
         } else {
-            match self.fs.unlink(&self.directory.join(PROMOTED)) {
+            match self.fs.unlink_auxiliary(&self.directory.join(PROMOTED)) {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
             }

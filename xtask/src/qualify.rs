@@ -1,7 +1,7 @@
 //! Qualification: the checks before a release that take hours, or need more than the gate installs.
 //!
 //! They are other filesystems, NFS guests, containers, outside clients, earlier releases, and the long tests that do the
-//! same on every run. Rustdoc, the doc tests and the lint of the seeded bugs are here too.
+//! same on every run. Rustdoc, the doc tests and the seeded bugs' lint and tests are here too.
 
 use std::path::Path;
 
@@ -15,7 +15,9 @@ const RUSTDOC: &str = "doc --workspace --no-deps --document-private-items --lib 
 /// Private items are documented too, so a link to one has a target.
 const RUSTDOC_FLAGS: &str = "-D warnings -A rustdoc::private_intra_doc_links";
 const SEEDED_BUGS: &str =
-    "clippy --workspace --lib --bins --examples --features roost/seeded-bugs -- -D warnings";
+    "clippy --workspace --lib --bins --tests --examples --features roost/seeded-bugs -- -D warnings";
+/// The build has its own directory, because other jobs run the server meanwhile.
+const SEEDED_BUG_TESTS: &str = "test --target-dir target/seeded-bugs --package roost --features seeded-bugs --test commands seeded_bugs::";
 
 /// Installs what only qualification uses.
 pub(crate) fn install(root: &Path) -> Result<()> {
@@ -54,6 +56,7 @@ fn checks(root: &Path) -> Vec<Job> {
         Job::cargo(root, "cargo/rustdoc", RUSTDOC).with("RUSTDOCFLAGS", RUSTDOC_FLAGS),
         Job::cargo(root, "cargo/doc-tests", "test --workspace --doc"),
         Job::cargo(root, "cargo/seeded-bugs", SEEDED_BUGS),
+        Job::cargo(root, "cargo/safety-net", SEEDED_BUG_TESTS),
     ]
 }
 
@@ -101,7 +104,14 @@ mod tests {
     fn without_a_filter_the_checks_and_only_the_tests_of_qualification_run() {
         assert_eq!(
             names(""),
-            ["cargo/rustdoc", "cargo/doc-tests", "cargo/seeded-bugs", "a::long", "a::long"]
+            [
+                "cargo/rustdoc",
+                "cargo/doc-tests",
+                "cargo/seeded-bugs",
+                "cargo/safety-net",
+                "a::long",
+                "a::long"
+            ]
         );
     }
 

@@ -74,7 +74,7 @@ impl Directory for CheckedDirectory {
     fn open_write(&self, name: &Path) -> Result<WritePtr, OpenWriteError> {
         let path = self.path.join(name);
         // A crash can leave a file of this name.
-        let _ = self.fs.unlink(&path);
+        let _ = self.fs.unlink_auxiliary(&path);
         let file =
             self.fs.create(&path).map_err(|error| OpenWriteError::wrap_io_error(error.source, path))?;
         Ok(BufWriter::new(Box::new(BlockWriter { file, block: 0, data: Vec::new() })))

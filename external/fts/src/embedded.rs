@@ -71,7 +71,7 @@ impl Embedded {
 
     fn remove_index(&self, index: &Path) -> nfs_compat::Result<()> {
         for file in self.files(index) {
-            self.fs.unlink(&file)?;
+            self.fs.unlink_auxiliary(&file)?;
         }
         self.fs.remove_dir(index).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
     }
@@ -222,7 +222,7 @@ impl Documents for EmbeddedDocuments {
         let is_unused =
             |file: &&PathBuf| !file.ends_with(META) && !live.iter().any(|name| file.ends_with(name));
         for file in self.engine.files(path).iter().filter(is_unused) {
-            fs.unlink(file)?;
+            fs.unlink_auxiliary(file)?;
         }
         drop(searcher);
 

@@ -59,7 +59,7 @@ impl BlockCache {
             .split_last_chunk()
             .filter(|(rest, checksum)| crc32fast::hash(rest) == u32::from_le_bytes(**checksum));
         let Some((block, size)) = checked.and_then(|(rest, _)| rest.split_last_chunk()) else {
-            let _ = self.fs.unlink(&new);
+            let _ = self.fs.unlink_auxiliary(&new);
             return None;
         };
         Some((u64::from_le_bytes(*size), bytes.slice_ref(block)))
@@ -78,7 +78,7 @@ impl BlockCache {
 
     pub(crate) fn remove(&self, key: &Key) {
         for number in 0.. {
-            if self.paths(key, number).map(|path| self.fs.unlink(&path).is_ok()) == [false; 2] {
+            if self.paths(key, number).map(|path| self.fs.unlink_auxiliary(&path).is_ok()) == [false; 2] {
                 return;
             }
         }
@@ -138,7 +138,7 @@ fn rotate(fs: &dyn Fs, directory: &Path) -> Result<u64> {
     let [new, old] = ["new", "old"].map(|generation| directory.join(generation));
     // A file that cannot be removed makes the rename fail.
     for entry in fs.read_dir(&old).unwrap_or_default() {
-        let _ = fs.unlink(&old.join(&entry.name));
+        let _ = fs.unlink_auxiliary(&old.join(&entry.name));
     }
 
     fs.create_dir_all(&new)?;

@@ -196,7 +196,7 @@ impl SiteBucket {
 
         if let Some((name, _)) = previous.and_then(StoredClaim::token) {
             // A file that stays does no harm.
-            let _ = fs.unlink(&directory.join(name));
+            let _ = fs.unlink_auxiliary(&directory.join(name));
         }
         Ok(Claim::Own)
     }

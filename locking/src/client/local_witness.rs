@@ -196,7 +196,7 @@ impl Locking {
     pub fn disable_local_witnesses(&self) -> nfs_compat::Result<()> {
         let LocalWitnesses { fs, path, slots, .. } = &self.0.local_witnesses;
         *slots.lock() = WitnessSlots::default();
-        fs.unlink(path).and_then(|()| fs.sync_dir(path.parent().unwrap_or(path)))
+        fs.unlink_auxiliary(path).and_then(|()| fs.sync_dir(path.parent().unwrap_or(path)))
     }
 
     /// Submits all local witnesses under the current epochs of their buckets. This is safe because no other

@@ -334,7 +334,7 @@ impl Log {
                     self.fs.rename(&segment.path, &spare).map_err(io::Error::other)?;
                     self.spares.push(spare);
                 } else {
-                    self.fs.unlink(&segment.path).map_err(io::Error::other)?;
+                    self.fs.unlink_auxiliary(&segment.path).map_err(io::Error::other)?;
                 }
                 // Sync after each removal, oldest first, so that a crash cannot leave a gap.
                 self.fs.sync_dir(&self.directory).map_err(io::Error::other)?;
@@ -407,7 +407,7 @@ fn drop_unfinished(fs: &dyn Fs, directory: &Path, numbers: &mut Vec<u64>) -> Res
     }
     if Header::decode(&bytes).is_none() && frame::any_frame_after(&bytes, 0, newest).is_none() {
         tracing::warn!(path = %path.display(), "removing a log segment whose creation was interrupted");
-        fs.unlink(&path)?;
+        fs.unlink_auxiliary(&path)?;
         fs.sync_dir(directory)?;
         numbers.pop();
     }

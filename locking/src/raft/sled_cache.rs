@@ -499,7 +499,7 @@ pub(crate) fn remove_tree(fs: &dyn Fs, directory: &Path, depth: u32) -> nfs_comp
         let path = directory.join(&entry.name);
         match entry.kind {
             EntryKind::Directory if depth > 0 => remove_tree(fs, &path, depth - 1)?,
-            EntryKind::Directory | EntryKind::File | EntryKind::Other => fs.unlink(&path)?,
+            EntryKind::Directory | EntryKind::File | EntryKind::Other => fs.unlink_auxiliary(&path)?,
         }
     }
     fs.remove_dir(directory)

@@ -55,7 +55,7 @@ struct TempSnapshot {
 impl Drop for TempSnapshot {
     fn drop(&mut self) {
         if !self.named.load(Ordering::Acquire)
-            && let Err(error) = self.fs.unlink(&self.path)
+            && let Err(error) = self.fs.unlink_auxiliary(&self.path)
         {
             // The next start removes it.
             tracing::debug!(%error, "cannot remove a temporary snapshot; the next start will remove it");
@@ -302,7 +302,7 @@ impl Snapshots {
         fs.create_dir_all(directory)?;
         for entry in fs.read_dir(directory)? {
             if entry.name.to_str().is_some_and(|name| name.ends_with(".new")) {
-                fs.unlink(&directory.join(&entry.name))?;
+                fs.unlink_auxiliary(&directory.join(&entry.name))?;
             }
         }
         let snapshots = Self {
@@ -424,7 +424,7 @@ impl Snapshots {
         self.length.store(snapshot.length, Ordering::Release);
 
         for older in self.indexes()?.into_iter().filter(|older| *older < index) {
-            self.fs.unlink(&self.path(older))?;
+            self.fs.unlink_auxiliary(&self.path(older))?;
         }
         Ok(())
     }

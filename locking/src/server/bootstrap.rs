@@ -100,7 +100,7 @@ pub(super) fn write(fs: &dyn Fs, state_dir: &Path, identity: &Identity) -> Resul
 pub(super) fn write_atomic(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> nfs_compat::Result<()> {
     let unfinished = path.with_extension("new");
     if fs.exists(&unfinished)? {
-        fs.unlink(&unfinished)?;
+        fs.unlink_auxiliary(&unfinished)?;
     }
 
     let file = fs.create(&unfinished)?;

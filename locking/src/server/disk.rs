@@ -100,7 +100,7 @@ impl Disk {
         }
 
         if self.fs.exists(&self.path())? {
-            self.fs.unlink(&self.path())?;
+            self.fs.unlink_auxiliary(&self.path())?;
             self.fs.sync_dir(&self.directory)?;
             tracing::warn!(
                 path = %self.path().display(),

@@ -57,7 +57,7 @@ async fn a_leader_whose_disk_is_nearly_full_hands_over_and_stops_and_its_ballast
     let refused = timeout(LONG, cluster.begin(1)).await.expect("in time").expect("no panic");
     let Err(StartError::DiskFull(why)) = refused else { panic!("it started on a full disk") };
     assert!(why.contains("Free some space"), "{why}");
-    cluster.disks[&1].unlink(Path::new("/state/hog2")).expect("freed");
+    cluster.disks[&1].unlink_auxiliary(Path::new("/state/hog2")).expect("freed");
     cluster.start(1).await;
     cluster.shutdown().await;
 }
@@ -137,7 +137,7 @@ fn leftover_state_of_a_bucket_group_prevents_a_rebuild() {
     for directory in ["log", "snapshot"] {
         let directory = Path::new(STATE).join("raft").join(directory);
         for entry in disk.read_dir(&directory).expect("lists") {
-            disk.unlink(&directory.join(entry.name)).expect("removed");
+            disk.unlink_auxiliary(&directory.join(entry.name)).expect("removed");
         }
     }
     let what = RebuiltState::check_existing_state(&disk, Path::new(STATE))

@@ -328,7 +328,7 @@ fn a_missing_or_shortened_segment_is_refused() {
             let file = fs.open_write(&all[victim]).expect("opens");
             file.write_at(&vec![0; bytes.len() - last], last as u64).expect("writes");
         } else {
-            fs.unlink(&all[victim]).expect("removes");
+            fs.unlink_auxiliary(&all[victim]).expect("removes");
         }
         let Err(OpenError::Damaged { .. }) = open(&fs) else { panic!("opened without {victim}") };
     }

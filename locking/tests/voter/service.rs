@@ -369,7 +369,7 @@ async fn a_local_witness_bypasses_the_log_survives_a_kill_and_is_flushed_at_shut
     witness_locally(&locking, 3, 7).await;
     locking.shutdown().await;
 
-    fs.unlink(Path::new("/state/raft/noted")).expect("there");
+    fs.unlink_auxiliary(Path::new("/state/raft/noted")).expect("there");
     let locking = start(&options).await;
     for (number, last) in [(1, 50), (2, 100), (3, 7)] {
         assert_eq!(counter(&locking, number).await, Some(last));

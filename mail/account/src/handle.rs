@@ -267,6 +267,13 @@ pub trait AccountHandle: Send + Sync {
         Ok(AccountResponse { reply: capture, snapshot: response.snapshot })
     }
 
+    /// Sends [`SyncRequest::NeededBases`].
+    async fn needed_bases(&self) -> Result<Vec<Arc<str>>, Refused> {
+        let response = self.request(Request::Sync(SyncRequest::NeededBases)).await?;
+        let Reply::Synced(SyncReply::NeededBases(bases)) = response.reply else { return Err(wrong_reply()) };
+        Ok(bases)
+    }
+
     /// Sends [`SyncRequest::Locate`].
     async fn locate(&self, entries: Vec<EntryId>) -> Result<Vec<BodyRef>, Refused> {
         let response = self.request(Request::Sync(SyncRequest::Locate(entries))).await?;

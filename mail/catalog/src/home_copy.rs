@@ -32,7 +32,7 @@ pub fn read(fs: &dyn Fs, home: &Path) -> Result<Option<Entry>> {
 }
 
 pub fn remove(fs: &dyn Fs, home: &Path) -> Result<()> {
-    fs.unlink(&path(home))?;
+    fs.unlink_auxiliary(&path(home))?;
     fs.sync_dir(&home.join(DIRECTORY))
 }
 

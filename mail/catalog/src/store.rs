@@ -219,7 +219,7 @@ impl<T: Merging> Store<T> {
         self.files.lock().insert(kept, entries.len());
 
         for name in small.keys() {
-            match self.fs.unlink(&self.directory.join(name)) {
+            match self.fs.unlink_auxiliary(&self.directory.join(name)) {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => self.files.lock().remove(name),
             };

@@ -63,6 +63,7 @@ impl Fs for EncryptedFs {
         self.inner.rename(from, to)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "passes the call on")]
     fn unlink(&self, path: &Path) -> Result<()> {
         self.inner.unlink(path)
     }

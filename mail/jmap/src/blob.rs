@@ -141,7 +141,8 @@ fn remove_uploads(host: &dyn Host, prefix: &str, count_max: usize, bytes_max: u6
         bytes += length;
         if position >= count_max || bytes > bytes_max || modified.0 < expiry {
             // A concurrent upload may have removed it.
-            fs.unlink(&path).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })?;
+            fs.unlink_auxiliary(&path)
+                .or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })?;
         }
     }
     Ok(())

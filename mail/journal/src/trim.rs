@@ -92,7 +92,7 @@ pub fn remove(fs: &dyn Fs, journal: &Path, checkpoints: &Path, plan: &Plan) -> n
     let segments = plan.segments.iter().map(|name| journal.join(name.to_string()));
     let old = plan.checkpoints.iter().map(|name| checkpoints.join(name.to_string()));
     for path in segments.chain(old) {
-        match fs.unlink(&path) {
+        match fs.unlink_auxiliary(&path) {
             Err(error) if !error.is_not_found() => return Err(error),
             Ok(()) | Err(_) => {}
         }

@@ -202,7 +202,7 @@ fn an_older_view_is_stale_and_another_file_is_a_mismatch() {
     assert!(matches!(read(&Mark { lsn: 99, ..mark }), ReadError::Mismatch { .. }));
     let other = AccountId::from_bytes([8; 16]);
     assert!(matches!(read_exact(&fs, journal_dir(), other, &mark), Err(ReadError::Mismatch { .. })));
-    fs.unlink(&journal_dir().join(name(1, 1).to_string())).unwrap();
+    fs.unlink_auxiliary(&journal_dir().join(name(1, 1).to_string())).unwrap();
     assert!(matches!(read(&mark), ReadError::Stale { segment, .. } if segment == name(1, 1)));
 }
 
@@ -239,7 +239,7 @@ fn replay_starts_at_the_checkpoint() {
     assert_eq!((numbers(&replay.entries), replay.checkpoint), (vec![11, 12, 13, 14], Some(pin)));
     assert_eq!(tail(&fs).unwrap().entries, replay.entries);
     // Segments before the checkpoint are not needed.
-    fs.unlink(&journal_dir().join(name(2, 0).to_string())).unwrap();
+    fs.unlink_auxiliary(&journal_dir().join(name(2, 0).to_string())).unwrap();
     assert_eq!(read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap(), replay);
 }
 
@@ -323,7 +323,7 @@ fn a_damaged_predecessor_is_garbled_and_both_sides_are_returned() {
     put(&fs, name(2, 0), &changed);
     let Err(ReadError::Corrupt(corruption)) = tail(&fs) else { panic!("not garbled") };
     assert_eq!((numbers(&corruption.before), numbers(&corruption.after)), (upto(7), vec![9, 10, 11, 12]));
-    fs.unlink(&journal_dir().join(name(2, 0).to_string())).unwrap();
+    fs.unlink_auxiliary(&journal_dir().join(name(2, 0).to_string())).unwrap();
     let Err(ReadError::Corrupt(corruption)) = tail(&fs) else { panic!("not garbled") };
     assert_eq!((corruption.segment, numbers(&corruption.after)), (name(2, 0), vec![9, 10, 11, 12]));
 }

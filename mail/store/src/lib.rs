@@ -6,6 +6,7 @@
 pub mod body;
 pub mod bucket;
 mod courier;
+pub mod destroy;
 pub mod dovecot;
 pub mod format;
 pub mod fuzz;

@@ -149,7 +149,7 @@ pub fn rewrite(fs: &dyn Fs, home: &Path, moved: &dyn Fn(&Path) -> PathBuf) -> Re
 
 /// Removes a home's location file, if it has one.
 pub fn remove(fs: &dyn Fs, home: &Home) -> Result<()> {
-    match fs.unlink(&home.roost_dir().join(LOCATION)) {
+    match fs.unlink_auxiliary(&home.roost_dir().join(LOCATION)) {
         Err(error) if error.is_not_found() => Ok(()),
         removed => removed,
     }

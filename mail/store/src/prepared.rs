@@ -87,7 +87,7 @@ impl PreparedFile {
     }
 
     pub fn remove(&self) -> Result<()> {
-        self.fs.unlink(&self.directory.join(&self.name))
+        self.fs.unlink_auxiliary(&self.directory.join(&self.name))
     }
 }
 

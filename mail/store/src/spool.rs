@@ -336,7 +336,7 @@ fn remove(fs: &dyn Fs, leftover: Leftover) {
         Leftover::File(file) => drop(file),
         Leftover::Body(body) => drop(body),
         Leftover::Name(path) => {
-            if let Err(error) = fs.unlink(&path) {
+            if let Err(error) = fs.unlink_auxiliary(&path) {
                 tracing::debug!(%error, "cannot remove a spool file; it stays until the next start");
             }
         }
@@ -373,7 +373,7 @@ impl EarlierRuns {
         fs.create_dir_all(&self.directory)?;
         for entry in fs.read_dir(&self.directory)? {
             if !entry.name.as_encoded_bytes().starts_with(self.ours.as_bytes()) {
-                fs.unlink(&self.directory.join(entry.name))?;
+                fs.unlink_auxiliary(&self.directory.join(entry.name))?;
             }
         }
         Ok(())

@@ -24,7 +24,7 @@ pub fn remove_expired(fs: &dyn Fs, home: &Path, now: SystemTime) -> Result<()> {
         let path = directory.join(&entry.name);
         if (name.starts_with(PREFIX) || is_temporary(&name))
             && fs.metadata(&path).is_ok_and(|found| found.modified + KEPT_FOR < now)
-            && let Err(error) = fs.unlink(&path)
+            && let Err(error) = fs.unlink_auxiliary(&path)
             // A new upload may have removed it.
             && !error.is_not_found()
         {

@@ -4,6 +4,10 @@
 //! - Each finding is one sentence, with a remedy if there is one.
 //! - A condition that can lose acknowledged mail is refused. Any other is a warning or a note.
 //! - The tests run in their own directory under [`ProbeOptions::inside`], which is removed afterwards.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a probe removes its own scratch files, which imitate a Maildir"
+)]
 
 mod cases;
 mod delegation;
@@ -272,25 +276,32 @@ impl<'a> Scratch<'a> {
     }
 }
 
-/// Removes a directory tree. A listing can be stale, because NFS 3 cannot distinguish two changes within one
-/// timestamp tick. Creating a file forces a fresh listing for the retry.
+/// Removes a directory tree with all its mail. Only `store::destroy` may call this.
 pub fn remove_all(fs: &dyn Fs, directory: &Path) -> crate::Result<()> {
+    remove_tree(fs, directory, &|file| fs.unlink(file))
+}
+
+type Unlink<'a> = &'a dyn Fn(&Path) -> crate::Result<()>;
+
+/// A listing can be stale, because NFS 3 cannot distinguish two changes within one
+/// timestamp tick. Creating a file forces a fresh listing for the retry.
+pub(crate) fn remove_tree(fs: &dyn Fs, directory: &Path, unlink: Unlink<'_>) -> crate::Result<()> {
     const TRIES: u32 = 3;
     for _ in 0..TRIES {
-        match remove_listed(fs, directory) {
+        match remove_listed(fs, directory, unlink) {
             Err(error) if error.kind == ErrorKind::NotEmpty => drop(fs.create(&directory.join("again"))),
             removed => return removed,
         }
     }
-    remove_listed(fs, directory)
+    remove_listed(fs, directory, unlink)
 }
 
-fn remove_listed(fs: &dyn Fs, directory: &Path) -> crate::Result<()> {
+fn remove_listed(fs: &dyn Fs, directory: &Path, unlink: Unlink<'_>) -> crate::Result<()> {
     for entry in fs.read_dir(directory)? {
         let path = directory.join(&entry.name);
         match entry.kind {
-            crate::EntryKind::Directory => remove_all(fs, &path)?,
-            crate::EntryKind::File | crate::EntryKind::Other => match fs.unlink(&path) {
+            crate::EntryKind::Directory => remove_tree(fs, &path, unlink)?,
+            crate::EntryKind::File | crate::EntryKind::Other => match unlink(&path) {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => {}
             },

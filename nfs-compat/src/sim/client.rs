@@ -132,6 +132,7 @@ impl Fs for SimClient {
         self.invalidate(to).rename(from, to)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "passes the call on")]
     fn unlink(&self, path: &Path) -> Result<()> {
         self.invalidate(path).unlink(path)
     }

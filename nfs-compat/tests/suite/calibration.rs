@@ -2,6 +2,7 @@
 //!
 //! The measurements used user-mode Linux 6.1 guests and knfsd on ext4, with default mount options unless
 //! stated. Where runs differed, the simulator uses the longest delay.
+#![expect(clippy::disallowed_methods, reason = "tests `unlink`")]
 #![expect(clippy::unwrap_used, reason = "a panic shows where the test failed")]
 
 use std::path::Path;

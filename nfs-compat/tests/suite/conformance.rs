@@ -1,4 +1,5 @@
 //! Checks the `Fs` contract against the operating system and the simulators.
+#![expect(clippy::disallowed_methods, reason = "tests `unlink`")]
 #![expect(clippy::unwrap_used, reason = "a panic shows where the test failed")]
 
 use std::path::Path;

@@ -1,4 +1,5 @@
 //! Tests of the simulator's crashes and injected faults.
+#![expect(clippy::disallowed_methods, reason = "tests `unlink`")]
 #![expect(clippy::unwrap_used, reason = "a panic shows where the test failed")]
 
 use std::collections::BTreeSet;

@@ -5,9 +5,11 @@
 //! - A rebuild runs only while every node of the site is stopped. Only a recovery discards this node's
 //!   coordination state.
 //! - The volume's incarnation is raised before any journal is read, which fences any overlooked node.
-//! - An account's witness is the end of the longest valid chain in its journal. An unreadable journal is
-//!   reported, and on a shared volume its account stays closed instead of opening as empty.
+//! - An account's witness is the end of the longest valid chain in the home that the catalog records. A copy elsewhere
+//!   counts only for an account that the catalog lacks, and then the copy that reaches furthest.
+//! - A missing or unreadable journal is reported, and its account does not open as empty.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use std::time::Duration;
 use account::api::fencing::{HighWaterMarks, Volume, Witnessed};
 use anyhow::{Context, Result, bail, ensure};
 use config::Config;
-use journal::{Mark, ReadError, read_tail};
+use journal::{Mark, ReadError, SegmentName, read_tail};
 use locking::RebuiltState;
 use model::{AccountId, Epoch};
 use nfs_compat::lock::{DirectoryLock, LockMode};
@@ -103,6 +105,10 @@ pub fn run(file: Config, purpose: Purpose, report: &mut dyn FnMut(String)) -> Re
         volume.admit()?;
     }
 
+    let catalog = catalog::Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?;
+    let owners = FileOwners::new(config, Arc::clone(&fs));
+    check_homes_mounted(&catalog, &owners, &volumes, root)?;
+
     let _tree_lock = claim::lock(root, LockMode::Exclusive)?;
     claim::vacate(&*fs, root, incarnation)?;
     volume::write(&*fs, root, &volume::Superblock { incarnation, ..block })?;
@@ -118,12 +124,11 @@ pub fn run(file: Config, purpose: Purpose, report: &mut dyn FnMut(String)) -> Re
     let kind = volume::kind(config)?;
     let mut rebuilt = ClusterRebuildReport { incarnation, others, ..ClusterRebuildReport::default() };
     let mut scan = Scan { kind, founding: &mut founding, rebuilt: &mut rebuilt, report };
-    let catalog = catalog::Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?;
-    let owners = FileOwners::new(config, Arc::clone(&fs));
-    if owners.is_per_user() {
-        scan.add_users_homes(&catalog, &owners, root)?;
-    } else {
-        scan.add_tree(&*fs, &catalog, root)?;
+    catalog.refresh()?;
+    scan.add_recorded(&catalog, &owners, root)?;
+    // Users with uids of their own can write any journal.
+    if !owners.is_per_user() {
+        scan.add_unrecorded(&*fs, &catalog, root)?;
     }
 
     let mut voters = rebuilt.others.clone();
@@ -134,6 +139,28 @@ pub fn run(file: Config, purpose: Purpose, report: &mut dyn FnMut(String)) -> Re
     }
     founding.write(&fs, &state_dir, config.node.id, &voters)?;
     Ok(rebuilt)
+}
+
+/// Fails for a home that does not answer, or whose mount is away.
+fn check_homes_mounted(
+    catalog: &catalog::Catalog,
+    owners: &Arc<FileOwners>,
+    volumes: &SiteVolumes,
+    root: &Path,
+) -> Result<()> {
+    for entry in catalog.read().entries() {
+        let Some(home) = entry.stored().map(|placement| root.join(&placement.home)) else { continue };
+        let fs = owners.fs_of(entry.record.id());
+        let checked = match fs.exists(&journal_scan::journal_dir(&home)) {
+            Ok(false) => volumes.require_mounted(&*fs, &home).map(drop),
+            // One user must not be able to stop the rebuild. The scan reports her.
+            Err(error) if error.kind == nfs_compat::ErrorKind::NotPermitted => Ok(()),
+            found => found.map(drop),
+        };
+        checked
+            .with_context(|| format!("the home of {} does not answer; nothing was changed", entry.user()))?;
+    }
+    Ok(())
 }
 
 /// The raised incarnation has made the old state useless.
@@ -153,7 +180,7 @@ fn forget_members(fs: &dyn Fs, roster: &RosterStore, state_dir: &Path) -> Result
     }
 
     if fs.exists(state_dir)? {
-        nfs_compat::probe::remove_all(fs, state_dir)?;
+        nfs_compat::remove_auxiliary_tree(fs, state_dir)?;
     }
     Ok(())
 }
@@ -198,23 +225,7 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    fn add_tree(&mut self, fs: &dyn Fs, catalog: &catalog::Catalog, root: &Path) -> Result<()> {
-        let mut recorded = journal_scan::recorded_homes(catalog, root);
-        journal_scan::for_each(fs, root, &mut |home, _| {
-            recorded.remove(home);
-            self.add_account(fs, home, None)
-        })?;
-
-        for home in recorded {
-            if fs.exists(&journal_scan::journal_dir(&home))? {
-                self.add_account(fs, &home, None)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Users can write their own journals, so only the catalog says which account is where.
-    fn add_users_homes(
+    fn add_recorded(
         &mut self,
         catalog: &catalog::Catalog,
         owners: &Arc<FileOwners>,
@@ -222,30 +233,65 @@ impl Scan<'_> {
     ) -> Result<()> {
         for entry in catalog.read().entries() {
             let Some(home) = entry.stored().map(|placement| root.join(&placement.home)) else { continue };
-            let fs = owners.fs_of(entry.record.id());
-            if !matches!(fs.exists(&journal_scan::journal_dir(&home)), Ok(false)) {
-                self.add_account(&*fs, &home, Some(entry.record.id()))?;
+            let account = entry.record.id();
+            let fs = owners.fs_of(account);
+
+            if !matches!(fs.exists(&home.join(".roost")), Ok(false)) {
+                self.add_account(&*fs, &home, account)?;
+            } else if !entry.is_deletion_pending() {
+                self.skip(&home, format!("the home of {} is missing", entry.user()));
+                self.record_witness(account, &unreachable_mark(None, 0))?;
             }
         }
         Ok(())
     }
 
-    fn add_account(&mut self, fs: &dyn Fs, home: &Path, expected: Option<AccountId>) -> Result<()> {
+    /// Searches the tree for the accounts that the catalog has no home for, as after its loss.
+    fn add_unrecorded(&mut self, fs: &dyn Fs, catalog: &catalog::Catalog, root: &Path) -> Result<()> {
+        let recorded = journal_scan::recorded_homes(catalog, root);
+        let mut homes: BTreeMap<AccountId, Vec<PathBuf>> = BTreeMap::new();
+        journal_scan::for_each(fs, root, &mut |home, journal| {
+            if recorded.contains(home) {
+                return Ok(());
+            }
+            match journal::account_of(fs, journal) {
+                Ok(Some(account)) => homes.entry(account).or_default().push(home.to_owned()),
+                Ok(None) => {}
+                Err(error) => self.skip(home, error.to_string()),
+            }
+            Ok(())
+        })?;
+
+        for (account, mut homes) in homes {
+            let known = catalog.read().get(account);
+            if known.as_ref().is_some_and(|entry| entry.stored().is_some()) {
+                continue;
+            }
+
+            let copy_in = |home: &Path| catalog::home_copy::read(fs, home).ok().flatten();
+            let generation_in = |home: &Path| copy_in(home).map_or(0, |copy| copy.applied);
+            homes.retain(|home| known.as_ref().is_none_or(|entry| generation_in(home) >= entry.applied));
+            if homes.len() > 1 {
+                homes.sort_by_cached_key(|home| {
+                    let tail = read_tail(fs, &journal_scan::journal_dir(home), account, None);
+                    // One that cannot be read may be the latest, and has to be reported.
+                    let end = tail.map_or(Some(u64::MAX), |tail| tail.mark.map(|mark| mark.lsn));
+                    (generation_in(home), end)
+                });
+            }
+            if let Some(latest) = homes.last() {
+                self.add_account(fs, latest, account)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_account(&mut self, fs: &dyn Fs, home: &Path, account: AccountId) -> Result<()> {
         self.rebuilt.accounts += 1;
         if self.rebuilt.accounts.is_multiple_of(PROGRESS_EVERY) {
             (self.report)(format!("{} accounts", self.rebuilt.accounts));
         }
-        match journal::account_of(fs, &journal_scan::journal_dir(home)) {
-            Ok(Some(account)) => self.witness(fs, home, expected.unwrap_or(account)),
-            Ok(None) => {
-                self.rebuilt.empty += 1;
-                Ok(())
-            }
-            Err(error) => {
-                self.skip(home, error.to_string());
-                Ok(())
-            }
-        }
+        self.witness(fs, home, account)
     }
 
     fn skip(&mut self, home: &Path, why: String) {
@@ -265,7 +311,7 @@ impl Scan<'_> {
                 self.skip(home, error.to_string());
                 match self.kind {
                     // Without a witness, the account would open as if it had never been written.
-                    Volume::Shared => self.record_witness(account, &unreachable_mark(&error)),
+                    Volume::Shared => self.record_witness(account, &mark_beyond(&error)),
                     // The owner recovers what is readable and reports the loss.
                     Volume::Private => Ok(()),
                 }
@@ -283,8 +329,8 @@ impl Scan<'_> {
     }
 }
 
-/// A mark that no journal can satisfy, so that opening the account reports missing changes.
-fn unreachable_mark(error: &ReadError) -> Mark {
+/// An unreachable mark in the part of the journal that could not be read.
+fn mark_beyond(error: &ReadError) -> Mark {
     let (segment, lsn) = match error {
         ReadError::Corrupt(corruption) => {
             let last = corruption.before.iter().chain(&corruption.after).map(|entry| entry.lsn).max();
@@ -295,6 +341,11 @@ fn unreachable_mark(error: &ReadError) -> Mark {
         | ReadError::Foreign { segment, .. } => (Some(*segment), 0),
         ReadError::Fs(_) => (None, 0),
     };
+    unreachable_mark(segment, lsn)
+}
+
+/// A mark that no journal can satisfy, so that opening the account reports missing changes.
+fn unreachable_mark(segment: Option<SegmentName>, lsn: u64) -> Mark {
     let epoch = segment.map_or(Epoch::from_u64(0), |segment| segment.epoch);
     Mark { epoch, segment: segment.map_or(0, |segment| segment.segment), length: u32::MAX, hash: 0, lsn }
 }

@@ -48,7 +48,7 @@ pub(super) struct Marker<'a> {
 
 impl Drop for Marker<'_> {
     fn drop(&mut self) {
-        if let Err(error) = self.tree.fs.unlink(&marker_path(&self.tree.root, self.number)) {
+        if let Err(error) = self.tree.fs.unlink_auxiliary(&marker_path(&self.tree.root, self.number)) {
             tracing::debug!(%error, "cannot remove the file by which the mail trees were compared");
         }
     }

@@ -62,7 +62,7 @@ impl Dict for DirectoryDict {
     fn unset(&self, user: &DictUser, key: &str) -> Result<(), Unavailable> {
         let fs = DiskFs::new();
         let path = self.path(user, key)?;
-        match fs.unlink(&path) {
+        match fs.unlink_auxiliary(&path) {
             Err(error) if error.is_not_found() => self.ping(),
             removed => {
                 removed.and_then(|()| fs.sync_dir(path.parent().unwrap_or(&self.0))).map_err(unavailable)

@@ -46,6 +46,8 @@ pub enum SyncRequest {
     State,
     /// Take in the changes of other programs, and return the state for a backup.
     Capture(DirectoryTimes),
+    /// Return the bases of all live and retained messages. Read-only.
+    NeededBases,
     /// Return the locations of these bodies. Read-only.
     Locate(Vec<EntryId>),
     /// List the removals that block a merge from `site`. With `approve`, approve them for the next merge.
@@ -59,6 +61,7 @@ pub enum SyncReply {
     Backlog(PeerBacklog),
     State(Box<AccountState>),
     Captured(Box<Capture>),
+    NeededBases(Vec<Arc<str>>),
     /// The requested bodies that this site has.
     Located(Vec<BodyRef>),
     Declined(Vec<EntryId>),

@@ -140,7 +140,7 @@ impl UidMap {
             for entry in fs.read_dir(&self.directory)? {
                 if entry.name.to_string_lossy().parse().unwrap_or(0) < number {
                     // A file that stays is never read again.
-                    let _ = fs.unlink(&self.directory.join(&entry.name));
+                    let _ = fs.unlink_auxiliary(&self.directory.join(&entry.name));
                 }
             }
         }

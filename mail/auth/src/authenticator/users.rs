@@ -312,6 +312,11 @@ impl UserResolver {
         else {
             return Ok(None);
         };
+        let own = sharers.iter().find(|entry| entry.user == *user);
+        if own.is_some_and(|own| own.account != *account && self.storage.is_stored_apart(own)) {
+            return Ok(None);
+        }
+
         let claimed =
             sharers.iter().find(|entry| entry.account == *account && self.check_claim(entry).is_ok());
         claimed.map(|entry| passdb.with_fields(entry.clone())).transpose()

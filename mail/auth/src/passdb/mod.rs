@@ -140,6 +140,10 @@ pub trait AccountStorage: Send + Sync {
     fn has_account(&self, _user: &UserName) -> bool {
         false
     }
+    /// Whether the user's account is stored in another home than the entry names, and so is no alias. Does no I/O.
+    fn is_stored_apart(&self, _entry: &PassdbEntry) -> bool {
+        false
+    }
     /// Whether `entry` names an existing store that `other` does not name. Blocking.
     fn has_own_store(&self, _entry: &PassdbEntry, _other: &PassdbEntry) -> Result<bool, Unavailable> {
         Ok(false)

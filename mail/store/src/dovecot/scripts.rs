@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(legacy.scripts, [("work".to_owned(), at("sieve/work.sieve"))]);
         assert_eq!(legacy.active.as_deref(), Some("work"));
         assert_eq!(legacy.passed_over, [at("sieve/gone.sieve"), at("sieve/theirs.sieve")]);
-        fs.unlink(&at(".dovecot.sieve")).unwrap();
+        fs.unlink_auxiliary(&at(".dovecot.sieve")).unwrap();
         symlink(&secret, at(".dovecot.sieve")).unwrap();
         let legacy = legacy_scripts(&fs, ScriptPaths::in_home(&home)).unwrap();
         assert_eq!((legacy.scripts.len(), legacy.active), (1, None));

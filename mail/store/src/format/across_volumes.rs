@@ -9,6 +9,7 @@ use nfs_compat::{EntryKind, Error, Fs, Result, link_or_copy};
 
 use super::maildir::ID_FILE;
 use super::optional;
+use crate::destroy;
 
 pub(super) fn crosses_volumes(error: &Error) -> bool {
     error.source.kind() == CrossesDevices
@@ -44,7 +45,7 @@ fn copy(fs: &dyn Fs, from: &Path, to: &Path, kind: EntryKind) -> Result<()> {
 /// Fails at a file that has appeared since the copy.
 fn remove_copied(fs: &dyn Fs, from: &Path, copy: &Path, kind: EntryKind) -> Result<()> {
     if kind != EntryKind::Directory {
-        return fs.unlink(from);
+        return destroy::unlink_released(fs, from);
     }
 
     // Without its id, the rest of a mailbox would be adopted as a new one.

@@ -29,6 +29,7 @@ use super::{
     missing, stage_named,
 };
 use crate::body::Body;
+use crate::destroy;
 use crate::dovecot::{
     self, Attachment, BodyExtent, DecodedMessage, Layout, LegacyAcl, LegacyMessage, LegacyStore, Location,
     MaildirQuota, StoreKind,
@@ -53,8 +54,8 @@ pub struct AdoptedStore {
 
 /// The decoded form of a base that points into a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Reference {
-    pub(super) extent: BodyExtent,
+pub(crate) struct Reference {
+    pub(crate) extent: BodyExtent,
     /// True if the message is stored in wire format.
     pub(super) is_wire: bool,
 }
@@ -71,7 +72,7 @@ impl Reference {
         format!("{REFERENCE_PREFIX}{entry} {flags} {offset} {stored} {plain} {attached} {file}").into()
     }
 
-    pub(super) fn of(base: &str) -> Option<Self> {
+    pub(crate) fn of(base: &str) -> Option<Self> {
         let mut words = base.strip_prefix(REFERENCE_PREFIX)?.splitn(7, ' ').skip(1);
         let flags = words.next()?;
         let mut number = || words.next()?.parse().ok();
@@ -213,7 +214,7 @@ impl AdoptedStore {
             .and_then(|()| self.ours.stage(mailbox, base, Source::File(&path)));
 
         // The temporary name is no longer needed, whether or not staging succeeded.
-        let removed = self.fs.unlink(&path);
+        let removed = destroy::unlink_released(&*self.fs, &path);
         copied.and(removed)
     }
 }

@@ -164,7 +164,7 @@ pub(super) fn remove_metadata(fs: &dyn Fs, directory: &Path) -> Result<()> {
     ];
     for name in crate::dovecot::names(fs, directory)? {
         if PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
-            found(fs.unlink(&directory.join(name)))?;
+            found(fs.unlink_auxiliary(&directory.join(name)))?;
         }
     }
     let _ = fs.remove_dir(directory);

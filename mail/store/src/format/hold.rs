@@ -21,6 +21,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::across_volumes::rename_or_copy;
 use super::missing;
+use crate::destroy;
 
 const SLOT_S: i64 = 60;
 const SLOTS_PER_DAY: i64 = 24 * 60;
@@ -259,7 +260,7 @@ impl Hold {
             if entry.kind == EntryKind::Directory {
                 swept.add(self.remove_tree(&path, may_go)?);
             } else if may_go(base_of(&entry.name.to_string_lossy())) {
-                swept.removed += u64::from(ignore_missing(self.fs.unlink(&path))?);
+                swept.removed += u64::from(ignore_missing(destroy::unlink_released(&*self.fs, &path))?);
             } else {
                 swept.kept += 1;
             }

@@ -263,7 +263,7 @@ impl Inner {
 
     /// Creates an empty file, replacing any existing one.
     fn begin(fs: &dyn Fs, path: &Path, magic: &[u8; MAGIC_BYTES]) -> Result<Self> {
-        if let Err(error) = fs.unlink(path)
+        if let Err(error) = fs.unlink_auxiliary(path)
             && !error.is_not_found()
         {
             return Err(error);

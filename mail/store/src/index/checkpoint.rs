@@ -108,7 +108,7 @@ pub fn write(
     if let Err(error) = write_all() {
         // A partial checkpoint is useless, and the volume may be full.
         for path in made.into_iter().rev() {
-            if let Err(error) = fs.unlink(path) {
+            if let Err(error) = fs.unlink_auxiliary(path) {
                 tracing::debug!(%error, "cannot remove a partial checkpoint");
                 break;
             }
@@ -120,7 +120,7 @@ pub fn write(
 
 /// Removes a checkpoint's mirror, if it has one.
 pub fn remove_mirror(fs: &dyn Fs, directory: &Path, name: &str) -> Result<()> {
-    fs.unlink(&mirror_path(directory, name))
+    fs.unlink_auxiliary(&mirror_path(directory, name))
         .or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
 }
 

@@ -97,7 +97,7 @@ impl Packs {
     }
 
     fn remove(&self, name: PackName) {
-        if let Err(error) = self.fs.unlink(&self.path(name)) {
+        if let Err(error) = self.fs.unlink_auxiliary(&self.path(name)) {
             tracing::debug!(%error, "cannot remove a page pack");
         }
     }

@@ -31,7 +31,7 @@ pub struct SpillFile {
 impl SpillFile {
     /// Creates an empty file, replacing any existing one.
     pub fn create(fs: &dyn Fs, path: &Path) -> Result<Self> {
-        fs.unlink(path).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })?;
+        fs.unlink_auxiliary(path).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })?;
         let file = fs.create(path)?;
         file.write_at(&[&MAGIC[..], &[0; 2 * ROOT_BYTES]].concat(), 0)?;
         Ok(Self { file, end: AtomicU64::new(HEAD_BYTES as u64) })
@@ -44,7 +44,7 @@ impl SpillFile {
     /// Invalidates the file, so that the next open ignores the pages and reads the checkpoint.
     pub fn invalidate(fs: &dyn Fs, path: &Path) {
         if fs.open_write(path).and_then(|file| file.write_at(&[0; MAGIC.len()], 0)).is_err() {
-            drop(fs.unlink(path));
+            drop(fs.unlink_auxiliary(path));
         }
     }
 

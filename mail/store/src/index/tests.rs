@@ -79,7 +79,7 @@ fn a_checkpoint_chain_is_readable_while_one_copy_of_each_link_is_intact() {
             assert_eq!(found.twinned.len(), damaged);
         }
     }
-    fs.unlink(&dir.path().join(&chain[1].name)).unwrap();
+    fs.unlink_auxiliary(&dir.path().join(&chain[1].name)).unwrap();
     let again = NewCheckpoint { payload: b"other", depends_on: &[], bears: true };
     assert!(checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 2, again).is_err());
     assert!(read().iter().all(Result::is_ok), "the name of a twin is taken, and the twin stays");

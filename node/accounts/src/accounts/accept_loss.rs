@@ -187,7 +187,7 @@ impl Account {
         self.count_heals(&mut owner);
 
         // A home that was missing enters the catalog only now.
-        self.find_home()?;
+        self.record_moved_home(&self.find_home()?)?;
         self.finish_restore()?;
         Ok(self.activate(owner, epoch, began))
     }

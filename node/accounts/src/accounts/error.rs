@@ -96,6 +96,13 @@ pub enum AccountError {
     PlaceMissing { place: PathBuf },
     #[error("the volume {volume} has no room for {bytes} bytes in {files} files beside its reserve")]
     NoRoom { volume: PathBuf, bytes: u64, files: u64 },
+    #[error(
+        "{place} stays, because {example} has changed since the move, or the account lacks it. Save what is missing, \
+         remove {place}, and repeat the command"
+    )]
+    MailLeft { place: PathBuf, example: PathBuf },
+    #[error("{path} is not proven to belong to the deleted account, so none of its files are removed")]
+    NotCovered { path: PathBuf },
     #[error("the name has mail again")]
     HasMail,
     #[error("the account is in {from}, and {to} exists already: move that one away")]

@@ -481,6 +481,8 @@ impl Account {
             owner = open(&setup)?;
         }
 
+        self.record_moved_home(&setup.home)?;
+
         // A session may be a command that still moves the previous owner's files.
         if self.activity.sessions() == 0 {
             owner.continue_files();

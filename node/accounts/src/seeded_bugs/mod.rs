@@ -24,6 +24,11 @@
 //! - `inherit-mail`: a peer's deletion moves the account's mail to the next account of the name.
 //! - `hold-ignored`: a peer's deletion overrides a hold that it did not know of.
 //! - `peers-ignored`: the verdict leaves out a peer site that is down.
+//!
+//! Three more show that the net below the operations holds. With each, no message may be destroyed:
+//! - `move-skips-directory`: a move to another volume leaves out the read mail of the folder `Skipped`.
+//! - `delete-wrong-home`: a deletion takes the files of the home `bystander` beside the account's.
+//! - `rescan-sees-nothing`: a scan finds no file in the folder `Skipped`.
 
 pub mod claims;
 pub mod volume;
@@ -51,9 +56,12 @@ pub enum Bug {
     InheritMail,
     HoldIgnored,
     PeersIgnored,
+    MoveSkipsDirectory,
+    DeleteWrongHome,
+    RescanSeesNothing,
 }
 
-const NAMES: [(&str, Bug); 12] = [
+const NAMES: [(&str, Bug); 15] = [
     ("ack-before-witness", Bug::AckBeforeWitness),
     ("epoch-check", Bug::EpochCheck),
     ("uid-reuse", Bug::UidReuse),
@@ -66,6 +74,9 @@ const NAMES: [(&str, Bug); 12] = [
     ("inherit-mail", Bug::InheritMail),
     ("hold-ignored", Bug::HoldIgnored),
     ("peers-ignored", Bug::PeersIgnored),
+    ("move-skips-directory", Bug::MoveSkipsDirectory),
+    ("delete-wrong-home", Bug::DeleteWrongHome),
+    ("rescan-sees-nothing", Bug::RescanSeesNothing),
 ];
 
 static PLANTED: OnceLock<Option<Bug>> = OnceLock::new();
@@ -91,6 +102,9 @@ pub fn plant() -> Result<()> {
     let _before = PLANTED.set(planted);
     if has(Bug::TrustReaddir) {
         store::seeded::trust_listings();
+    }
+    if has(Bug::RescanSeesNothing) {
+        store::seeded::overlook_folder();
     }
     if has(Bug::TrustOExcl) {
         claims::begin()?;

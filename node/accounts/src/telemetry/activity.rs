@@ -143,7 +143,7 @@ pub fn start(state_dir: &Path, node: u8, bytes_max: u64) -> anyhow::Result<()> {
     let fs = DiskFs::new();
     if bytes_max == 0 {
         if fs.exists(&directory)? {
-            nfs_compat::probe::remove_all(&fs, &directory)?;
+            nfs_compat::remove_auxiliary_tree(&fs, &directory)?;
         }
         return Ok(());
     }

@@ -47,6 +47,7 @@ macro_rules! charged {
     };
 }
 
+#[expect(clippy::disallowed_methods, reason = "passes `unlink` on")]
 impl Fs for AccountFs {
     charged! {
         open(path: &Path) -> Box<dyn File>;

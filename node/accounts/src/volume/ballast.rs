@@ -76,7 +76,7 @@ impl Ballast {
         };
         let made = file.allocate(bytes).and_then(|()| file.sync());
         if made.is_err() {
-            fs.unlink(&self.path)?;
+            fs.unlink_auxiliary(&self.path)?;
         }
         made
     }
@@ -85,7 +85,7 @@ impl Ballast {
         if !fs.exists(&self.path)? {
             return Ok(());
         }
-        fs.unlink(&self.path)?;
+        fs.unlink_auxiliary(&self.path)?;
         tracing::warn!(
             path = %self.path.display(),
             "the mail volume is full: the ballast file was removed so that mail can be deleted; \
@@ -144,7 +144,7 @@ mod tests {
         assert!(fs.space(root).unwrap().available_bytes >= held);
         inspect();
         assert!(!fs.exists(&root.join(".roost/ballast")).unwrap(), "the volume has no space for it yet");
-        fs.unlink(&root.join("filler")).unwrap();
+        fs.unlink_auxiliary(&root.join("filler")).unwrap();
         drop(filler);
         inspect();
         assert_eq!(before - fs.space(root).unwrap().available_bytes, held);

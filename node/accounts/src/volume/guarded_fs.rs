@@ -87,6 +87,7 @@ macro_rules! guarded {
     };
 }
 
+#[expect(clippy::disallowed_methods, reason = "passes `unlink` on")]
 impl Fs for GuardedFs {
     guarded! {
         Creates path: create(path: &Path) -> Box<dyn File>;

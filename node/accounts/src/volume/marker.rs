@@ -122,10 +122,25 @@ impl VolumeList {
     }
 
     pub(super) fn remove(&self, volume: &Path) -> Result<()> {
-        match self.fs.unlink(&self.directory().join(self.entry_name(volume))) {
+        match self.fs.unlink_auxiliary(&self.directory().join(self.entry_name(volume))) {
             Err(error) if error.is_not_found() => Ok(()),
             removed => removed.and_then(|()| self.fs.sync_dir(&self.directory())),
         }
+    }
+
+    /// Whether the list has this volume under another path too, as after a second mount.
+    pub(super) fn has_other_path(&self, volume: &Path) -> Result<bool> {
+        let id_of =
+            |name: &str| Ok(self.read::<ListEntry>(&self.directory().join(name))?.and_then(|entry| entry.id));
+        let own = self.entry_name(volume);
+        let Some(id) = id_of(&own)? else { return Ok(false) };
+
+        for name in self.entry_names()? {
+            if name != own && id_of(&name)?.as_ref() == Some(&id) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Accounts from before this time may have had their homes on the volume that was lost.

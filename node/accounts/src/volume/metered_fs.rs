@@ -89,6 +89,7 @@ impl Fs for MeteredFs {
         self.fs.rename(from, to)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "passes the call on")]
     fn unlink(&self, path: &Path) -> Result<()> {
         let _call = self.count("unlink");
         self.fs.unlink(path)

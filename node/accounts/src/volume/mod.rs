@@ -18,6 +18,7 @@ pub mod metered_fs;
 pub mod monitor;
 pub mod nfs_traffic;
 pub mod nosync_fs;
+mod own_mounts;
 pub mod prober;
 pub mod restored;
 pub mod site_volumes;

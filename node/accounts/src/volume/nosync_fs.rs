@@ -52,6 +52,7 @@ impl Fs for NoSyncFs {
         self.0.rename(from, to)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "passes the call on")]
     fn unlink(&self, path: &Path) -> Result<()> {
         self.0.unlink(path)
     }

@@ -25,7 +25,7 @@ impl RestoredTree {
 
         // The backup may have the files of an earlier restore.
         for entry in fs.read_dir(&directory)? {
-            fs.unlink(&directory.join(entry.name))?;
+            fs.unlink_auxiliary(&directory.join(entry.name))?;
         }
         fs.sync_dir(&directory)?;
         fs.sync_dir(&super::directory(root))

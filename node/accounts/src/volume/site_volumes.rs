@@ -12,13 +12,14 @@ use std::sync::Arc;
 use account::Limits;
 use config::Config;
 use nfs_compat::mount_table::{MountTable, Mounts};
-use nfs_compat::probe::remove_all;
+use nfs_compat::remove_auxiliary_tree;
 use nfs_compat::{Error, Fs, Identity, Result};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::mail_volume::{Listing, MailVolume, VolumeContext, VolumeRole};
 use super::marker::{Presence, VolumeList};
+use super::own_mounts::OwnMounts;
 
 /// As in the kernel.
 const LINKS_MAX: u32 = 40;
@@ -32,6 +33,7 @@ pub struct SiteVolumes {
     /// Whether other nodes of the site run on other machines.
     spans_machines: bool,
     others: RwLock<HashMap<PathBuf, Arc<MailVolume>>>,
+    own_mounts: OwnMounts,
 }
 
 impl SiteVolumes {
@@ -41,6 +43,7 @@ impl SiteVolumes {
         let mut root_paths = HashSet::from([list.root().to_owned(), config.node.state_dir.clone()]);
         root_paths.extend(mounts.current().containing(list.root()).map(|mount| mount.point.clone()));
 
+        let own_mounts = OwnMounts::open(Arc::clone(&fs), &config.mail.root)?;
         let site = config.cluster.site.clone();
         let context = Arc::new(VolumeContext {
             fs,
@@ -60,6 +63,7 @@ impl SiteVolumes {
             spans_machines: config.cluster.member.len() > 1
                 && super::is_on_network(&config.mail.root).unwrap_or(false),
             others: RwLock::default(),
+            own_mounts,
         };
         volumes.refresh()?;
         Ok(Arc::new(volumes))
@@ -112,14 +116,17 @@ impl SiteVolumes {
         self.others.write().remove(&volume.path);
     }
 
-    /// Takes a volume off the list, and removes its marker if it answers. Blocking.
+    /// Takes a volume off the list, and removes its marker if it answers and is listed under no other path. Blocking.
     pub fn forget(&self, volume: &MailVolume) -> Result<()> {
         let is_marked = !volume.state().is_unusable() && volume.confirm()? == Presence::Marked;
+        let has_other_path = self.list().has_other_path(&volume.path)?;
         self.list().remove(&volume.path)?;
         self.drop_volume(volume);
 
         if is_marked
-            && let Err(error) = remove_all(&*self.context.fs, &volume.path.join(volume.own_directory()))
+            && !has_other_path
+            && let Err(error) =
+                remove_auxiliary_tree(&*self.context.fs, &volume.path.join(volume.own_directory()))
         {
             tracing::warn!(%error, "a forgotten volume keeps a part of Roost's own directory; remove it by hand");
         }
@@ -207,6 +214,25 @@ impl SiteVolumes {
         follow(read_link, PathBuf::new(), &path, &mut links_left)
     }
 
+    /// Notes the homes and stores that are mounts of their own, and fails for one that is known as such but is away.
+    /// The paths must have no symbolic links. Blocking, but only for such places.
+    pub fn enter_own_mounts(&self, fs: &dyn Fs, places: impl IntoIterator<Item = PathBuf>) -> Result<()> {
+        let mounts = self.mounts();
+        for place in places {
+            if mounts.at(&place).is_some() {
+                self.own_mounts.note(&place)?;
+            } else if self.own_mounts.is_known(&place) {
+                self.own_mounts.check(&self.context.mounts, fs, &place)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the place was known as a mount of its own. Blocking.
+    pub fn forget_own_mount(&self, fs: &dyn Fs, place: &Path) -> Result<bool> {
+        self.own_mounts.forget(&self.real_path(fs, place))
+    }
+
     /// The volume of a place that is to be created, or to count as missing. It relies on no earlier check. Blocking.
     pub fn require_mounted(&self, fs: &dyn Fs, place: &Path) -> Result<Arc<MailVolume>> {
         self.refresh()?;
@@ -214,12 +240,21 @@ impl SiteVolumes {
         let volume = self.of_place(&real);
         volume.check()?;
         volume.admit()?;
+        self.own_mounts.check(&self.context.mounts, fs, &real)?;
 
-        let refused = |why: &str| Err(Error::new("use", place, std::io::Error::other(why)));
         if self.spans_machines && volume.path.parent().is_none() {
-            return refused("it is on this node's own disk, which the others do not see: mount its volume");
+            let why = "it is on this node's own disk, which the others do not see: mount its volume";
+            return Err(Error::new("use", place, std::io::Error::other(why)));
         }
-        self.mounts().missing_for(&real).map_or(Ok(volume), |finding| refused(&finding.what))
+        self.check_fstab(&real).map(|()| volume)
+    }
+
+    /// Fails if `/etc/fstab` has a mount that is not there for the place, which must have no symbolic links.
+    pub fn check_fstab(&self, place: &Path) -> Result<()> {
+        match self.mounts().missing_for(place) {
+            Some(finding) => Err(Error::new("use", place, std::io::Error::other(finding.what))),
+            None => Ok(()),
+        }
     }
 }
 

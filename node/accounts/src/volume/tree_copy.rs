@@ -15,13 +15,11 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use nfs_compat::probe::remove_all;
 use nfs_compat::{DirEntry, EntryKind, Error, File, Fs, Metadata, Result};
+use store::destroy::{MOVE_PREFIX, remove_staged};
 
 use crate::time;
 
-/// Begins the name of a move's own directory, in the source and in the target. It is not copied.
-pub const WORK_PREFIX: &str = "..roost-move-";
 /// Begins the name of a directory with a deleted account's files. It stays where its note says.
 pub const DELETED_PREFIX: &str = "roost-deleted-";
 /// A user who owns the home could otherwise exhaust the stack.
@@ -56,8 +54,9 @@ pub struct TreeCopy {
 
 #[derive(Default)]
 struct Directory {
-    /// The modification time, and when it was first seen.
-    seen: Option<(SystemTime, Instant)>,
+    /// Its stamp, and when that was first seen. The time alone is not enough: a move gives two directories the same, and
+    /// one can then take the other's name.
+    seen: Option<(Stamp, Instant)>,
     /// True if it has only final files, and any change will give it another time.
     is_settled: bool,
     entries: HashMap<OsString, Copied>,
@@ -101,6 +100,18 @@ enum Contents {
 pub struct TreeSize {
     pub bytes: u64,
     pub files: u64,
+}
+
+impl TreeSize {
+    /// Counts what [`walk`] has found. `linked` has the inodes with several names that were counted before.
+    pub fn add(&mut self, found: Option<Metadata>, linked: &mut HashSet<u64>) {
+        self.files += 1;
+        if let Some(found) = found.filter(|found| found.kind == EntryKind::File)
+            && (found.links == 1 || linked.insert(found.inode))
+        {
+            self.bytes += found.length.next_multiple_of(BLOCK_BYTES);
+        }
+    }
 }
 
 impl TreeCopy {
@@ -149,15 +160,25 @@ impl TreeCopy {
         }
 
         // The next pass finds that the parent has lost it.
-        let Some(Metadata { modified, .. }) = unless_gone(self.fs.fresh_dir_metadata(&source))? else {
+        let Some(Metadata { inode, length, modified, .. }) =
+            unless_gone(self.fs.fresh_dir_metadata(&source))?
+        else {
             return Ok(());
         };
-        let since = known.seen.filter(|(before, _)| *before == modified).map(|(_, since)| since);
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::MoveSkipsDirectory)
+            && below.ends_with(".Skipped/cur")
+        {
+            return Ok(());
+        }
+
+        let stamp = Stamp { inode, length, modified };
+        let since = known.seen.filter(|(before, _)| *before == stamp).map(|(_, since)| since);
         if known.is_settled && since.is_some() {
             return Ok(());
         }
         known.is_settled = since.is_some_and(|since| since.elapsed() > TICK);
-        known.seen = Some((modified, since.unwrap_or_else(time::now)));
+        known.seen = Some((stamp, since.unwrap_or_else(time::now)));
 
         let listed =
             if source == self.from { list(&*self.fs, &source) } else { list_all(&*self.fs, &source) }?;
@@ -333,11 +354,9 @@ impl TreeCopy {
 
     fn remove(&mut self, path: &Path, copied: &Copied) -> Result<()> {
         self.changed_directories.extend(path.parent().map(Path::to_owned));
-        if matches!(copied, Copied::Directory(_)) {
-            remove_all(&*self.fs, path)
-        } else {
-            self.fs.unlink(path)
-        }
+        let kind =
+            if matches!(copied, Copied::Directory(_)) { EntryKind::Directory } else { EntryKind::File };
+        remove_staged(&*self.fs, path, kind)
     }
 }
 
@@ -348,7 +367,7 @@ fn is_sdbox_file(name: &OsStr) -> bool {
 /// Lists the top of a place, without what stays when it moves. A missing directory is empty.
 pub fn list(fs: &dyn Fs, place: &Path) -> Result<Vec<DirEntry>> {
     let stays = |name: &OsStr| {
-        [WORK_PREFIX, DELETED_PREFIX]
+        [MOVE_PREFIX, DELETED_PREFIX]
             .iter()
             .any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
     };
@@ -406,14 +425,8 @@ pub fn measure(fs: &dyn Fs, directory: &Path, home: &Path) -> Result<TreeSize> {
             Some(_) if path.ends_with(".roost") && path.parent() != Some(home) && !is_set_aside() => {
                 return refused("it belongs to another account");
             }
-            Some(found)
-                if found.kind == EntryKind::File && found.links > 1 && !linked.insert(found.inode) => {}
-            Some(found) if found.kind == EntryKind::File => {
-                size.bytes += found.length.next_multiple_of(BLOCK_BYTES)
-            }
-            Some(_) | None => {}
+            Some(_) | None => size.add(found, &mut linked),
         }
-        size.files += 1;
         Ok(())
     })?;
     Ok(size)
@@ -453,24 +466,26 @@ mod tests {
     use super::*;
 
     struct Trees {
-        directory: tempfile::TempDir,
+        _directory: tempfile::TempDir,
+        top: PathBuf,
         copy: TreeCopy,
     }
 
     impl Trees {
         fn new(script: &str) -> Self {
             let directory = tempfile::tempdir().unwrap();
-            let [from, to] = ["from", "other/to"].map(|name| directory.path().join(name));
-            let trees =
-                Self { directory, copy: TreeCopy::new(Arc::new(DiskFs::new()), from, to.clone(), to) };
+            let top = directory.path().join("..roost-move-1/files");
+            Command::new("mkdir").arg("-p").arg(&top).status().unwrap();
+            let [from, to] = ["from", "other/to"].map(|name| top.join(name));
+            let copy = TreeCopy::new(Arc::new(DiskFs::new()), from, to.clone(), to);
+            let trees = Self { _directory: directory, top, copy };
             trees.shell(&format!("mkdir -p from/cur from/new other/to; cd from; {script}"));
             trees
         }
 
         #[track_caller]
         fn shell(&self, script: &str) {
-            let output =
-                Command::new("sh").args(["-ec", script]).current_dir(&self.directory).output().unwrap();
+            let output = Command::new("sh").args(["-ec", script]).current_dir(&self.top).output().unwrap();
             assert!(output.status.success(), "{script}: {output:?}");
         }
 
@@ -503,6 +518,23 @@ mod tests {
             trees.shell(&format!("cd from; {change}"));
             trees.pass();
         }
+    }
+
+    #[test]
+    fn a_directory_that_takes_the_name_and_the_time_of_another_is_copied() {
+        let mut trees = Trees::new(
+            "mkdir -p .Old/cur .Old/new .New/cur .New/new; echo 1 > .New/cur/a; touch -d 2001-01-01 .Old/cur .New/cur",
+        );
+        trees.pass();
+        trees.pass();
+        let Some(Copied::Directory(old)) = trees.copy.top.entries.get_mut(OsStr::new(".Old")) else {
+            panic!()
+        };
+        let Some(Copied::Directory(cur)) = old.entries.get_mut(OsStr::new("cur")) else { panic!() };
+        cur.is_settled = true;
+
+        trees.shell("cd from; mv .Old ../deleted; mv .New .Old");
+        trees.pass();
     }
 
     #[test]

@@ -112,7 +112,7 @@ impl ListAccounts {
         let Some(FoundUser { record, has_user }) = context.find_listed(listed).await? else {
             return Ok(None);
         };
-        let entry = AccountEntry::of(&context.running, &record, has_user.ok()).await;
+        let entry = AccountEntry::of(&context.running, &record, has_user.ok(), Effort::Catalog).await;
         if record.user == listed.user {
             return Ok(Some(entry));
         }
@@ -139,10 +139,10 @@ impl AccountEntry {
         let record = context.find_user(name).await?;
         let found = context.running.services.auth.lookup(record.user.as_str()).await;
         let has_user = found.ok().map(|found| found.is_some_and(|found| found.account == record.account));
-        Ok(Self::of(&context.running, &record, has_user).await)
+        Ok(Self::of(&context.running, &record, has_user, Effort::Volume).await)
     }
 
-    async fn of(running: &NodeContext, record: &UserRecord, has_user: Option<bool>) -> Self {
+    async fn of(running: &NodeContext, record: &UserRecord, has_user: Option<bool>, effort: Effort) -> Self {
         let id = account_id(&record.account);
         let (bucket, subkey) = crate::accounts::witness::key(id);
         Self {
@@ -151,15 +151,23 @@ impl AccountEntry {
             home: running.services.homes.home(record).ok().map(|home| home.display().to_string()),
             used: running.locking.known_witness(bucket, &subkey).is_some(),
             has_user,
-            places: places_of(running, record).await,
+            places: places_of(running, record, effort).await,
         }
     }
 }
 
-async fn places_of(running: &NodeContext, record: &UserRecord) -> Option<Vec<AccountPlace>> {
+/// Where an account's places are looked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effort {
+    /// A long list looks at a home only if a setting or a rename gives reason to.
+    Catalog,
+    Volume,
+}
+
+async fn places_of(running: &NodeContext, record: &UserRecord, effort: Effort) -> Option<Vec<AccountPlace>> {
     let directory = Arc::clone(&running.services.directory);
     let entry = directory.catalog.read().entry(&record.account);
-    let places = match directory.known_places(&entry) {
+    let places = match directory.known_places(&entry).filter(|_| effort == Effort::Catalog) {
         Some(places) => places,
         None => {
             let load = directory.load_of(&entry);

@@ -87,8 +87,10 @@ async fn change(
         // A crash during an earlier release can have left the file.
         let fs = Arc::clone(&context.running.fs);
         let file = one.account.files().hold_file();
-        let was_listed =
-            services.threads.run(Whose::Node, IoClass::Command, move || fs.unlink(&file).is_ok()).await?;
+        let was_listed = services
+            .threads
+            .run(Whose::Node, IoClass::Command, move || fs.unlink_auxiliary(&file).is_ok())
+            .await?;
         if !was_held && !was_listed {
             return Err(AdminError::new(ErrorKind::NotFound, format!("{} has no legal hold", one.name())));
         }

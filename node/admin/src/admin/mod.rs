@@ -16,6 +16,7 @@ pub mod all_sites;
 pub mod backup;
 pub mod cluster;
 mod context;
+pub mod deleted_accounts;
 pub mod deletion;
 pub mod dicts;
 pub mod domains;

@@ -83,7 +83,10 @@ impl AccountOperation for RelocateAccount {
         let moves = match outcome.map_err(|error| AdminError::try_again(error).for_user(name))? {
             Relocated::Moved(moves) => moves,
             Relocated::Blocked { to, by } => {
-                return refused(format!("{by} is in {}: relocate that account first", to.display()));
+                return refused(format!(
+                    "{by} is in {}: relocate that account first, or give each a home of its own",
+                    to.display()
+                ));
             }
             Relocated::Failed(error) if error.is_temporary() => {
                 return Err(AdminError::try_again(error).for_user(name));

@@ -1,6 +1,8 @@
 //! Brings back a deleted account from the files that `mail.keep_deleted` has kept at this site.
 //!
 //! As with a restore from a backup, the account returns as the next generation, and the peer sites get it by replication.
+//! The files are [renamed back](crate::accounts::removal::revival). Only an account with objects, or whose place is
+//! another one now, is copied message by message.
 //!
 //! Invariants:
 //! - It serves no client at this site until it is complete, and the command can be repeated.
@@ -27,9 +29,11 @@ use super::deletion::{announce, failure, prepare};
 use super::users::{TargetUser, UserLookup};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::accounts::Account;
+use crate::accounts::accept_loss::LossAction;
 use crate::accounts::error::AccountError;
 use crate::accounts::removal::aside::Remains;
 use crate::accounts::removal::kept_account::DeletedAccount;
+use crate::accounts::removal::revival::WantedHome;
 use crate::accounts::removal::{DeletionOrder, DeletionScope};
 use crate::services::Purpose;
 use crate::volume::io_pool::{IoClass, Whose};
@@ -65,29 +69,22 @@ impl AccountOperation for UndeleteAccount {
         check_changeable(context, user)?;
 
         let undelete = Undelete { context, user: &user.record };
-        let account = undelete.unopened().await?;
+        // A site that has just started may have yet to hear of the deletion, and to carry it out.
+        context.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
+        undelete.unopened().await?;
+
         let (generation, remains) = undelete.last_kept().await?;
-        let deleted = undelete.read(&account, &remains).await?;
+        let lacking = match undelete.begin(generation, &remains, self.accept_loss).await? {
+            Way::Rename => undelete.rename_back(generation, &remains).await.map(|()| 0)?,
+            Way::Copy(deleted) => undelete.put_back(&deleted).await? + deleted.mail.unnamed,
+        };
 
-        let is_repeat = services.directory.catalog.read().entry(&account.key).record.revived_from()
-            == Some(generation)
-            && account.restore_mark().await.map_err(AdminError::try_again)?.is_some();
-        if !is_repeat {
-            if !self.accept_loss {
-                undelete.check_complete(generation, &deleted)?;
-            }
-            undelete.free_name().await?;
-            undelete.revive(generation).await?;
-        }
-
-        let unreadable = undelete.put_back(&deleted).await?;
         let pending_sites = announce(context, &user.record).await.pending_sites;
         let name = user.record.user.as_str();
-        let snapshot = &deleted.mail.snapshot;
-        tracing::info!(target: AUDIT, user = name, messages = snapshot.messages, unreadable, "account undeleted");
+        let snapshot = undelete.unopened().await?.ensure_open().await.map_err(AdminError::try_again)?;
+        tracing::info!(target: AUDIT, user = name, messages = snapshot.messages, lacking, "account undeleted");
 
-        if unreadable > 0 || deleted.mail.unnamed > 0 {
-            let lacking = unreadable + deleted.mail.unnamed;
+        if lacking > 0 {
             let kept_in = remains.directory.display();
             let why = format!(
                 "{name} is back without {lacking} messages that cannot be read; its former files are in {kept_in}"
@@ -97,10 +94,7 @@ impl AccountOperation for UndeleteAccount {
 
         let directory = Arc::clone(&services.directory);
         let registry = Arc::clone(&services.registry);
-        if let Err(error) = services
-            .threads
-            .run(Whose::Node, IoClass::Command, move || remains.destroy(&directory, registry.storage()))
-            .await?
+        if let Err(error) = undelete.blocking(move || remains.destroy(&directory, registry.storage())).await?
         {
             tracing::warn!(user = name, %error, "cannot remove the former files of an undeleted account; they will expire");
         }
@@ -108,6 +102,12 @@ impl AccountOperation for UndeleteAccount {
         let mailboxes = snapshot.mailboxes.views().count() as u64;
         Ok(AccountUndeleted { user: name.to_owned(), messages: snapshot.messages, mailboxes, pending_sites })
     }
+}
+
+/// How the mail comes back.
+enum Way {
+    Rename,
+    Copy(Arc<DeletedAccount>),
 }
 
 struct Undelete<'a> {
@@ -123,6 +123,91 @@ impl Undelete<'_> {
             return Err(AdminError::try_again(AccountError::Renamed));
         }
         self.context.running.services.open(&user, Purpose::Unopened).await.map_err(AdminError::try_again)
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, AdminError> {
+        Ok(self.context.running.services.threads.run(Whose::Node, IoClass::Command, work).await?)
+    }
+
+    /// Makes all checks, and frees the name. A repeat continues in the way of the first attempt.
+    async fn begin(
+        &self,
+        generation: Generation,
+        remains: &Remains,
+        accept_loss: bool,
+    ) -> Result<Way, AdminError> {
+        let services = &self.context.running.services;
+        let account = self.unopened().await?;
+        let is_marked = account.restore_mark().await.map_err(AdminError::try_again)?.is_some();
+        let is_revived =
+            services.directory.catalog.read().entry(&account.key).record.revived_from() == Some(generation);
+
+        let fs = Arc::clone(&services.directory.fs);
+        let kept = remains.clone();
+        if (is_marked || is_revived) && self.blocking(move || kept.is_returning(&*fs)).await?? {
+            return Ok(Way::Rename);
+        }
+
+        let deleted = self.read(&account, remains).await?;
+        if is_marked && is_revived {
+            return Ok(Way::Copy(deleted));
+        }
+        if !accept_loss {
+            self.check_complete(generation, &deleted)?;
+        }
+        self.free_name().await?;
+
+        let found = services.auth.lookup(self.user.user.as_str()).await.map_err(AdminError::try_again)?;
+        let wanted = if found.is_some() { WantedHome::Named } else { WantedHome::Any };
+        let account = self.unopened().await?;
+        let directory = Arc::clone(&services.directory);
+        let kept = remains.clone();
+        let can_rename = self.blocking(move || -> Result<bool, AccountError> {
+            if account.can_rename_back(&kept, wanted)? {
+                return Ok(true);
+            }
+            directory.check_space(&account, account.home(), kept.size(&directory.fs)?).map(|()| false)
+        });
+
+        match can_rename.await? {
+            Ok(true) => Ok(Way::Rename),
+            Ok(false) => self.revive(generation).await.map(|()| Way::Copy(deleted)),
+            Err(error @ AccountError::NoRoom { .. }) => {
+                Err(AdminError::new(ErrorKind::CannotCreate, error.to_string())
+                    .for_user(self.user.user.as_str()))
+            }
+            Err(error) => Err(failure(self.user, error)),
+        }
+    }
+
+    async fn rename_back(&self, of: Generation, remains: &Remains) -> Result<(), AdminError> {
+        let services = &self.context.running.services;
+        let failed = |error| failure(self.user, error);
+        let closed = self.unopened().await?;
+        let registry = Arc::clone(&services.registry);
+        let threads = Arc::clone(&services.threads);
+        let kept = remains.clone();
+
+        // The account would stay closed if this were cancelled.
+        let renamed = tokio::spawn(async move {
+            let _one = registry.changing.lock().await;
+            let account = Arc::clone(&closed);
+            let work = threads.run(Whose::Node, IoClass::MustFinish, move || account.rename_back(&kept, of));
+            registry.retire(&closed, work).await??
+        });
+        renamed.await.map_err(AccountError::from).flatten().map_err(failed)?;
+
+        let account = self.unopened().await?;
+        if account.is_replicated() {
+            // Another site may have given out UIDs that these files lack.
+            account.losses(LossAction::Restored).await.map_err(failed)?;
+        }
+        account.ensure_open().await.map_err(failed)?;
+        account.on_copy_received();
+        account.remove_restore_mark().await.map_err(failed)
     }
 
     async fn last_kept(&self) -> Result<(Generation, Remains), AdminError> {
@@ -154,13 +239,7 @@ impl Undelete<'_> {
     ) -> Result<Arc<DeletedAccount>, AdminError> {
         let reading = Arc::clone(account);
         let kept = remains.clone();
-        let read = self
-            .context
-            .running
-            .services
-            .threads
-            .run(Whose::Node, IoClass::Command, move || reading.files().read_deleted(&kept))
-            .await?;
+        let read = self.blocking(move || reading.files().read_deleted(&kept)).await?;
 
         let why = match read {
             Ok(Some(deleted)) => return Ok(Arc::new(deleted)),

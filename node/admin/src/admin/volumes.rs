@@ -157,6 +157,13 @@ impl SiteOperation for ForgetVolume {
         let path = self.path.display();
         running.prober.probe_further(VolumeProbeKind::FreeSpace, PROBE_WAIT).await;
         let Some(volume) = running.volumes.all().into_iter().find(|volume| volume.path == self.path) else {
+            let volumes = Arc::clone(&running.volumes);
+            let fs = Arc::clone(&running.fs);
+            let place = self.path.clone();
+            let forget = move || volumes.forget_own_mount(&*fs, &place);
+            if services.threads.run(Whose::Node, IoClass::Command, forget).await?? {
+                return Ok(VolumeForgotten { path: self.path.clone() });
+            }
             return Err(AdminError::new(
                 ErrorKind::NotFound,
                 format!("{path} is no volume: see `roost volume list`"),
@@ -168,7 +175,8 @@ impl SiteOperation for ForgetVolume {
 
         if let Some(user) = services.lifecycle.user_on(&volume).await.map_err(AdminError::try_again)? {
             let why = format!(
-                "{user} has a home or a store on {path}: change the user database, and run `roost account relocate -A`"
+                "{user} has mail on {path}: change the user database, and run `roost account relocate -A`. For a deleted \
+                 account, see `roost account list --deleted`"
             );
             return Err(AdminError::new(ErrorKind::Data, why));
         }

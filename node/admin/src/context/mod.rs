@@ -8,6 +8,7 @@ mod deferral_findings;
 pub mod fitness;
 pub mod health;
 mod job_findings;
+mod leftover_report;
 mod link_report;
 pub mod outages;
 pub mod report;

@@ -313,6 +313,7 @@ impl NodeContext {
             contents,
             setup,
             copies,
+            leftovers,
         ) = tokio::join!(
             self.user_database_failure(PROBE_WAIT),
             self.bucket_state(PROBE_WAIT),
@@ -324,12 +325,14 @@ impl NodeContext {
             self.content_digests(),
             self.setup_findings(PROBE_WAIT),
             self.copy_findings(PROBE_WAIT),
+            self.leftover_findings(PROBE_WAIT),
         );
         findings.extend(self.volume_findings());
         findings.extend(self.reservation_findings());
         findings.extend(backups);
         findings.extend(setup);
         findings.extend(copies);
+        findings.extend(leftovers);
 
         let mut failure = self.can_commit().err().map(|why| why.to_string()).or(user_database);
         if let BucketState::Failed(why) = &bucket {

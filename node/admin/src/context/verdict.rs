@@ -16,6 +16,8 @@ use crate::time::format;
 pub const DAY_S: i64 = 86_400;
 pub const FREE_PERCENT_MIN: u64 = 5;
 pub const SKEW_S_MAX: u64 = 60;
+pub(super) const FREE_SPACE: &str =
+    "Free or add space. `roost account list --deleted` shows the deleted accounts that still take some.";
 pub const SET_CLOCKS: &str = "Synchronize the clocks, for example with chrony.";
 const NO_SPARE_VOTE: &str =
     "The loss of either node would stop the site: add a vote with `roost invite arbiter`.";
@@ -265,11 +267,11 @@ fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel
             add(
                 HealthLevel::Failing,
                 "the mail volume is full, so new mail is deferred".to_owned(),
-                "Free or add space.",
+                FREE_SPACE,
             );
         }
         for reason in node.volumes.iter().filter_map(|volume| volume.shortage(&node.name)) {
-            add(HealthLevel::Degraded, reason, "Free or add space.");
+            add(HealthLevel::Degraded, reason, FREE_SPACE);
         }
     }
 

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::NodeContext;
-use super::verdict::{FREE_PERCENT_MIN, HealthFinding, HealthLevel};
+use super::verdict::{FREE_PERCENT_MIN, FREE_SPACE, HealthFinding, HealthLevel};
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 use crate::volume::mail_volume::{MailVolume, VolumeState, VolumeTrouble};
@@ -148,7 +148,7 @@ pub(crate) fn next_step_for(volume: &MailVolume) -> String {
         VolumeState::Ok | VolumeState::Unknown | VolumeState::Failing | VolumeState::Hung => {
             "Check that node's mount, and the file server.".to_owned()
         }
-        VolumeState::Full => "Free or add space.".to_owned(),
+        VolumeState::Full => FREE_SPACE.to_owned(),
         VolumeState::Unmounted => "Mount it. If it is gone for good, see docs/setup/volumes.md.".to_owned(),
         VolumeState::Unsafe => format!("Run `roost doctor {}` on that node.", volume.path.display()),
         VolumeState::Foreign => format!(

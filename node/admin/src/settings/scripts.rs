@@ -93,7 +93,7 @@ impl Script {
         for entry in fs.read_dir(directory)? {
             let path = directory.join(entry.name);
             if !files.contains_key(&path) {
-                fs.unlink(&path)?;
+                fs.unlink_auxiliary(&path)?;
             }
         }
         Ok(())

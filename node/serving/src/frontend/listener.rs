@@ -175,7 +175,7 @@ pub fn bind_unix(path: &Path) -> Result<std::os::unix::net::UnixListener> {
     let refused = std::os::unix::net::UnixStream::connect(path)
         .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
     if refused {
-        DiskFs::new().unlink(path)?;
+        DiskFs::new().unlink_auxiliary(path)?;
     }
     let listener = std::os::unix::net::UnixListener::bind(path)
         .with_context(|| format!("cannot listen on {}", path.display()))?;

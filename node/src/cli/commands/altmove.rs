@@ -109,7 +109,9 @@ async fn move_direction(
     let root = config.mail.root.clone();
     let site = config.cluster.site.clone();
     let alternative = volume.path.clone();
+    let volumes = Arc::clone(&context.running.volumes);
     let recognise = move || {
+        volumes.check_fstab(&volumes.real_path(&*fs, &volume.path))?;
         recognise_volume(&*fs, &root, &volume.path, &site)?;
         volume.check()?;
         volume.admit()

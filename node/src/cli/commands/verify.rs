@@ -116,7 +116,7 @@ async fn write_state(
     let write = move || -> nfs_compat::Result<()> {
         let fs = directory.fs_in(&home)?;
         let file = note(&Home::recognise(&*fs, &home)?);
-        let Some(text) = text else { return fs.unlink(&file) };
+        let Some(text) = text else { return fs.unlink_auxiliary(&file) };
         let directory = file.parent().unwrap_or(&home);
         publish(&*fs, directory, &file.file_name().unwrap_or_default().to_string_lossy(), text.as_bytes())
     };

@@ -283,7 +283,7 @@ impl Directory {
 
         // Remove an earlier run's demo.json, so that a waiting script does not take it as a sign of
         // readiness.
-        match fs.unlink(&path.join(DEMO_JSON)) {
+        match fs.unlink_auxiliary(&path.join(DEMO_JSON)) {
             Err(error) if !error.is_not_found() => Err(cannot_create(error)),
             Ok(()) | Err(_) => Ok(Self { path, temporary: false }),
         }
@@ -291,6 +291,7 @@ impl Directory {
 }
 
 impl Drop for Directory {
+    #[expect(clippy::disallowed_methods, reason = "the demo has made this directory, and all mail in it")]
     fn drop(&mut self) {
         if self.temporary
             && let Err(error) = nfs_compat::probe::remove_all(&DiskFs::new(), &self.path)

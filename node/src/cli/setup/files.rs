@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use config::Config;
-use nfs_compat::probe::remove_all;
+use nfs_compat::remove_auxiliary_tree;
 use nfs_compat::{DiskFs, EntryKind, Fs, publish};
 use nix::unistd::{Gid, chown};
 use rpc::pki::CertificateAndKey;
@@ -197,7 +197,7 @@ impl NewFiles {
     pub(super) fn keep(mut self) -> Result<(), AdminError> {
         for change in std::mem::take(&mut self.changes) {
             if let Change::Replaced(_, aside) = change {
-                self.fs.unlink(&aside)?;
+                self.fs.unlink_auxiliary(&aside)?;
             }
         }
         Ok(())
@@ -206,8 +206,8 @@ impl NewFiles {
     fn remove(&self, path: &Path) -> Result<(), AdminError> {
         match self.fs.metadata(path) {
             Err(error) if error.is_not_found() => Ok(()),
-            Ok(found) if found.kind == EntryKind::Directory => Ok(remove_all(&self.fs, path)?),
-            Ok(_) | Err(_) => Ok(self.fs.unlink(path)?),
+            Ok(found) if found.kind == EntryKind::Directory => Ok(remove_auxiliary_tree(&self.fs, path)?),
+            Ok(_) | Err(_) => Ok(self.fs.unlink_auxiliary(path)?),
         }
     }
 }

@@ -300,7 +300,7 @@ fn check_same_tree(root: &Path, inviter: &Inviter, files: &NewFiles) -> Result<(
         fs.create_unique(&path).map(drop).map_err(|error| other_tree(&error))
     })?;
     let offer = inviter.examine(Some(marker));
-    files.on_volume(|| Ok(fs.unlink(&path)?))?;
+    files.on_volume(|| Ok(fs.unlink_auxiliary(&path)?))?;
 
     if offer?.sees_marker { Ok(()) } else { Err(other_tree(&"the site does not see a file made in it")) }
 }

@@ -108,13 +108,13 @@ fn cache_fs(state_dir: &Path, encoding: &Encoding) -> Result<Arc<dyn Fs>> {
     if stored.is_none() || encoding.public_key.is_none() {
         for directory in ["cache", "text", "objects"].map(|name| state_dir.join(name)) {
             if fs.exists(&directory)? {
-                nfs_compat::probe::remove_all(&*fs, &directory)?;
+                nfs_compat::remove_auxiliary_tree(&*fs, &directory)?;
             }
         }
     }
 
     let Some(recipient) = &encoding.public_key else {
-        fs.unlink(&state_dir.join(CACHE_KEY))?;
+        fs.unlink_auxiliary(&state_dir.join(CACHE_KEY))?;
         return Ok(fs);
     };
     let key = stored.map_or_else(MessageKey::random, |header| header.key);

@@ -1,5 +1,6 @@
 //! What a deletion removes and what it spares, and `roost account merge`.
 
+use nix::sys::signal::Signal;
 use testkit::storage::{P256, encryption_keys};
 
 use super::shell;
@@ -7,6 +8,7 @@ use crate::backup::fixture::{TO_DIRECTORY, back_up};
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::traced::{Traced, is_possible};
 
 const LOVELACE: &str = "lovelace@example.org";
 pub(super) const MBOX_ENTRY: &str = "From a@b Mon Jan  1 00:00:00 2024\nSubject: spooled\n\ntext\n\n";
@@ -326,4 +328,34 @@ fn a_peers_deletion_ends_without_a_store_or_a_default_home() {
     assert!(b.path("mail/example.org/grace/.roost").exists());
     b.roost(&["account", "delete", GRACE, "--yes"]).ok();
     assert_eq!([b.inbox_count(ADA), b.inbox_count(GRACE)], [0, 0]);
+}
+
+#[test]
+fn an_owner_that_pauses_in_a_deletion_does_not_delete_the_next_account() {
+    if !is_possible() {
+        return;
+    }
+    let nodes = Nodes::start(1);
+    let name = user(0);
+    nodes.save(1, &name, "Subject: former\r\n\r\n");
+    let owner = nodes.owner(1, &name);
+    let other = owner % 3 + 1;
+    let delete = ["account", "delete", &name, "--yes"];
+
+    let id = nodes.roost(1, &["account", "list", &name, "--json"]).json()[0]["account"].clone();
+    let bin = nodes.path(&format!("mail/example.org/user0/roost-removing-{}-0", id.as_str().unwrap()));
+    let traced = Traced::pause_at_mkdir(nodes.pid(owner), &nodes.directory(owner), &bin);
+    std::thread::scope(|scope| {
+        let late = scope.spawn(|| nodes.roost_once(owner, &delete));
+        eventually("another owner", || (bin.exists() && nodes.owner(other, &name) != owner).then_some(()));
+        nodes.roost(other, &delete).ok();
+        nodes.save(other, &name, "Subject: next\r\n\r\n");
+
+        nodes.signal(owner, Signal::SIGCONT);
+        assert_ne!(late.join().unwrap().code, 0);
+    });
+    traced.finish(false);
+
+    assert!(!nodes.roost(other, &["account", "list"]).ok().contains("~kept-"));
+    assert!(nodes.roost(other, &["fetch", &name, "hdr.subject", "all"]).ok().contains("next"));
 }

@@ -7,7 +7,7 @@ use super::shell;
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::fixtures::pair::{Pair, pair, prepared_pair, start_sites};
 
-const DELETE: &str = "missing_home = \"delete\"\n";
+pub(super) const DELETE: &str = "missing_home = \"delete\"\n";
 
 /// What a panel does to give the name to a new user.
 fn replace_home(node: &Node, name: &str) {
@@ -16,7 +16,7 @@ fn replace_home(node: &Node, name: &str) {
     node.take_ownership(&format!("mail/example.org/{name}"));
 }
 
-fn can_log_in(node: &Node, password: &str) -> bool {
+pub(super) fn can_log_in(node: &Node, password: &str) -> bool {
     node.connect("imap").command(&format!("a LOGIN {ADA} {}", password.trim()), "a ").contains("a OK")
 }
 
@@ -84,7 +84,8 @@ fn a_move_an_outage_and_a_hold_are_never_taken_for_a_deletion() {
 
 #[test]
 fn the_alternative_store_of_a_missing_home_is_kept_for_a_time() {
-    let mut node = start_with_mail_keys(&format!("{DELETE}format = \"sdbox\"\nalternative = \"run/old\"\n"));
+    let keys = "format = \"sdbox\"\nalternative = \"run/old\"\nhold = \"5s\"\n";
+    let node = start_with_mail_keys(&format!("{DELETE}{keys}"));
     shell(&node, "mkdir -m 777 run/old");
     deliver(&node, ADA, "old");
     node.roost(&["altmove", ADA, "--before", "2090-01-01"]).ok();
@@ -93,7 +94,6 @@ fn the_alternative_store_of_a_missing_home_is_kept_for_a_time() {
 
     let is_kept = |node: &Node| !shell(node, "grep -rl 'Subject: old' mail run/old || true").is_empty();
     assert!(is_kept(&node));
-    node.restart_with("[listen]", "hold = \"1s\"\n[listen]");
     eventually("it expires", || {
         assert!(!node.roost(&["check"]).stdout.contains("aside"));
         (!is_kept(&node)).then_some(())

@@ -16,9 +16,13 @@ mod older_copy;
 mod on_nfs;
 mod own_uids;
 mod places;
+mod recorded_homes;
 mod resting;
 mod restore;
 mod retention;
+mod returned_homes;
+#[cfg(feature = "seeded-bugs")]
+mod seeded_bugs;
 mod undelete;
 mod vanished_files;
 mod volume_moves;

@@ -4,10 +4,13 @@ use testkit::storage::{P256, encryption_keys};
 
 use super::deletion::{deliver, fill_both};
 use super::layouts::{ALL, ALTERNATIVE, files_with};
+use super::volumes::wait_for_verdict;
 use super::{assert_no_clear_text, fill, imap, shell, view};
+use crate::fixtures::mounts::Mounts;
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
+use crate::fixtures::traced::{Traced, is_possible};
 
 pub(super) const KEEP: &str = "keep_deleted = \"7d\"";
 
@@ -173,15 +176,15 @@ fn now_destroys_at_all_sites_what_is_there_and_what_was_kept() {
 
 #[test]
 fn a_kept_account_expires_unless_its_name_is_under_a_hold() {
-    let mut node = ALTERNATIVE.start(KEEP);
+    let node = ALTERNATIVE.start("keep_deleted = \"3s\"");
     ALTERNATIVE.set_users(&node, &[ADA, GRACE]);
     for user in [ADA, GRACE] {
         ALTERNATIVE.fill(&node, user);
-        delete(&node, user);
     }
+    delete(&node, ADA);
     node.roost(&["hold", "set", ADA, "--reason=case"]).ok();
+    delete(&node, GRACE);
 
-    node.restart_with(KEEP, "keep_deleted = \"1s\"");
     eventually("it expires", || (shell(&node, "ls mail/.roost/aside").lines().count() == 1).then_some(()));
     assert_eq!(files_with(&node, "grace-"), "");
     node.roost(&["account", "undelete", GRACE]).fails(67);
@@ -204,4 +207,100 @@ fn an_account_returns_through_any_node() {
     nodes.roost(elsewhere, &["account", "undelete", &name]).ok();
     nodes.move_account(&name, elsewhere);
     assert!(nodes.roost(1, &["fetch", &name, "hdr.subject", "all"]).ok().contains("one"));
+}
+
+#[test]
+fn a_kept_account_outlasts_a_node_that_keeps_nothing() {
+    let mut node = Node::prepare().with_mail(KEEP).started();
+    deliver(&node, ADA, "old");
+    delete(&node, ADA);
+
+    // Grace's files are due, so their end shows that the node has looked at Ada's too.
+    node.restart_with(KEEP, "keep_deleted = \"1s\"");
+    deliver(&node, GRACE, "old");
+    delete(&node, GRACE);
+    eventually("one expires", || node.log().contains("kept files destroyed").then_some(()));
+    node.restart_with("keep_deleted = \"1s\"", "keep_deleted = \"0s\"");
+
+    undelete(&node, ADA);
+    assert_eq!(node.inbox_subjects(ADA), ["old"]);
+}
+
+/// Ada has 38 of the 64 MiB of the volume `v`.
+fn crowded_node(mounts: &Mounts, format: &str) -> Node {
+    let node = Node::prepare().with_mail(&format!("{KEEP}\nformat = \"{format}\"")).started();
+    node.set_users(mounts.user(ADA, "v/ada") + &mounts.user(GRACE, "v/grace"));
+    for number in 0..19 {
+        let text = format!("{}\r\n", "x".repeat(1022)).repeat(2048);
+        node.save(ADA, "INBOX", &format!("Subject: {number}\r\n\r\n{text}"));
+    }
+    delete(&node, ADA);
+    node
+}
+
+#[test]
+fn an_account_is_listed_and_returns_on_a_volume_without_room_for_a_copy() {
+    for format in ["maildir", "mdbox"] {
+        let Some(mounts) = Mounts::of(&["v"]) else { return };
+        let node = crowded_node(&mounts, format);
+        let listed = || node.roost(&["account", "list", "--deleted", "--json"]).json();
+        let kept = &listed()[0];
+        assert_eq!((&kept["user"], &kept["volume"]), (&ADA.into(), &mounts.path("v").into()));
+        assert!(
+            kept["bytes"].as_u64() > Some(38 << 20) && kept["kept_until"].as_str() > kept["deleted"].as_str()
+        );
+
+        node.set_users("eve@example.org:{PLAIN}x\n");
+        assert!(node.roost(&["volume", "forget", &mounts.path("v")]).fails(65).contains(ADA));
+        node.set_users(mounts.user(ADA, "v/ada") + &mounts.user(GRACE, "v/grace"));
+
+        undelete(&node, ADA);
+        assert_eq!((node.inbox_count(ADA), listed()), (19, serde_json::json!([])));
+        deliver(&node, GRACE, "new");
+        node.roost(&["verify", ADA]).ok();
+    }
+}
+
+#[test]
+fn a_copy_into_another_home_without_room_is_refused_before_it_begins() {
+    let Some(mounts) = Mounts::of(&["v", "w"]) else { return };
+    let node = crowded_node(&mounts, "maildir");
+    node.set_users(mounts.user(ADA, "v/other"));
+    assert!(node.roost(&["account", "undelete", ADA]).fails(73).contains("has no room"));
+
+    node.set_users(mounts.user(ADA, "w/ada"));
+    undelete(&node, ADA);
+    assert_eq!(node.inbox_count(ADA), 19);
+}
+
+#[test]
+fn an_undelete_that_was_killed_is_named_by_the_verdict_and_finished_by_a_repeat() {
+    if !is_possible() {
+        return;
+    }
+    for directory in [
+        "mail/.roost/restoring",
+        "mail/example.org/ada",
+        "mail/example.org/ada/.roost",
+        "mail/.roost/catalog",
+    ] {
+        let mut node = Node::prepare().with_mail(KEEP).started();
+        fill(&imap(&node));
+        let before = view(&imap(&node));
+        delete(&node, ADA);
+
+        shell(&node, "mkdir -p mail/.roost/restoring mail/example.org/ada");
+        node.take_ownership("mail");
+        let traced = Traced::kill_at_sync(&node, &node.path(directory), 1);
+        assert_ne!(node.roost(&["account", "undelete", ADA]).code, 0, "{directory}");
+        traced.finish(true);
+        node.kill();
+
+        node.start_again();
+        assert!(node.deliver_to(ADA, "refused").starts_with('4'), "{directory}");
+        wait_for_verdict(&node, "waits for the end of its restore");
+        undelete(&node, ADA);
+        assert_eq!(view(&imap(&node)), before, "{directory}");
+        wait_for_verdict(&node, "OK: well");
+    }
 }

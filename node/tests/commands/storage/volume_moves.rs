@@ -356,6 +356,41 @@ fn an_old_home_that_has_got_mail_since_the_move_is_not_removed() {
 
     assert!(node.roost(&RELOCATE[..3]).fails(73).contains("has changed since"));
     assert!(mounts.has("v/ada/Maildir/new/1.late"));
+    wait_for_verdict(&node, &mounts.path("v/ada/Maildir/new"));
+
+    shell(&node, &format!("rm -r {}", mounts.path("v/ada")));
+    wait_for_verdict(&node, "OK: well");
+    node.roost(&RELOCATE).ok();
+}
+
+#[test]
+fn an_old_home_stays_if_the_new_one_lacks_a_message_and_goes_if_its_user_has_removed_that() {
+    for format in ["maildir", "mdbox", "sdbox"] {
+        let Some(mounts) = Mounts::of(&["v", "w"]).filter(|_| is_possible()) else { return };
+        let mut node = node_on(&mounts, &format!("format = \"{format}\""));
+        kill_after_the_switch(&mut node, &mounts);
+        let find = format!("grep -rl 'Subject: old' {}", mounts.path("w"));
+        let file = shell(&node, &find).trim().to_owned();
+        shell(&node, &format!("mv {file} lost"));
+        node.start_again();
+
+        assert!(node.roost(&RELOCATE[..3]).fails(73).contains("the account lacks it"), "{format}");
+        wait_for_verdict(&node, "may have the only copy");
+        shell(&node, &format!("mv lost {file}"));
+        node.roost(&RELOCATE).ok();
+        assert_emptied(&node, &mounts, "v");
+    }
+
+    let Some(mounts) = Mounts::of(&["v", "w"]).filter(|_| is_possible()) else { return };
+    let mut node = node_on(&mounts, "hold = \"0s\"");
+    kill_after_the_switch(&mut node, &mounts);
+    node.start_again();
+    node.roost(&["expunge", ADA, "all"]).ok();
+    node.stop();
+    shell(&node, &format!("grep -rl 'Subject: old' {} | xargs rm", mounts.path("w")));
+    node.start_again();
+    node.roost(&RELOCATE).ok();
+    assert_emptied(&node, &mounts, "v");
 }
 
 #[test]

@@ -45,6 +45,7 @@ impl Owner {
             }
             SyncRequest::State => SyncReply::State(Box::new(self.image.state.clone())),
             SyncRequest::Capture(times) => SyncReply::Captured(Box::new(self.capture(now, times)?)),
+            SyncRequest::NeededBases => SyncReply::NeededBases(self.needed_bases(now)),
             SyncRequest::Locate(entries) => SyncReply::Located(self.locate(&entries)),
             SyncRequest::BlockedRemovals { site, approve } => {
                 SyncReply::BlockedRemovals(self.blocked_removals(site, approve))

@@ -1,4 +1,5 @@
 //! Tests of the account owner. They run the real journal and store code on a simulated volume.
+#![expect(clippy::disallowed_methods, reason = "the tests remove files as faults and other programs do")]
 
 mod accept_loss;
 mod acl;

@@ -131,7 +131,7 @@ fn a_change_of_the_file_is_seen_by_the_next_lookup() {
     );
     assert!(!file.supports_scram(ScramDigest::Sha256));
 
-    DiskFs::new().unlink(&path).unwrap();
+    DiskFs::new().unlink_auxiliary(&path).unwrap();
     assert!(file.lookup(&user("bob")).is_err(), "a missing file is a temporary failure, not an unknown user");
 }
 

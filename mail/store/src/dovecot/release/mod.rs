@@ -299,7 +299,7 @@ impl Release {
         }
 
         fs.sync_dir(&root)?;
-        fs.unlink(&root.join(UNFINISHED))?;
+        fs.unlink_auxiliary(&root.join(UNFINISHED))?;
         fs.sync_dir(&root)
     }
 }

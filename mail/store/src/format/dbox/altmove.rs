@@ -22,6 +22,7 @@ use nfs_compat::{Error, File, Fs, Result, publish, publish_new};
 use super::tiers::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier, StorageTiers};
 use super::writer::temporary_name;
 use super::{BaseTarget, Dbox};
+use crate::destroy;
 use crate::dovecot::BodyExtent;
 use crate::dovecot::dbox::read_at;
 use crate::format::{BodyStore as _, examine};
@@ -222,7 +223,7 @@ impl AltMove {
         });
         if !matches!(put, Ok(Some(_))) {
             // If this fails, the file is removed under a later epoch.
-            drop(fs.unlink(&temporary));
+            drop(fs.unlink_auxiliary(&temporary));
         }
         put
     }
@@ -234,10 +235,10 @@ impl AltMove {
             let empty = self.temporary(tier, name);
             drop(fs.create_unique(&empty)?);
             if let Err(error) = fs.rename(&empty, &path) {
-                drop(fs.unlink(&empty));
+                drop(fs.unlink_auxiliary(&empty));
                 return Err(error);
             }
-        } else if let Err(error) = fs.unlink(&path)
+        } else if let Err(error) = destroy::unlink_released(&**fs, &path)
             && !error.is_not_found()
         {
             return Err(error);

@@ -138,7 +138,11 @@ impl Dbox {
         // Remove a marker from a later epoch. Also remove it if this owner keeps none, because the next owner
         // could not safely extend it.
         if before.take_if(|before| before.epoch() > Some(epoch) || counted.is_none()).is_some() {
-            match self.fs.unlink(&self.root.join(MARKER_FILE)).and_then(|()| self.fs.sync_dir(&self.root)) {
+            match self
+                .fs
+                .unlink_auxiliary(&self.root.join(MARKER_FILE))
+                .and_then(|()| self.fs.sync_dir(&self.root))
+            {
                 Err(error) if !error.is_not_found() && !error.is_unwritable() => return Err(error),
                 Ok(()) | Err(_) => {}
             }

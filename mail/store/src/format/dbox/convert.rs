@@ -7,6 +7,7 @@ use nfs_compat::{Result, publish};
 
 use super::writer::FileHeader;
 use super::{BaseTarget, Dbox, STANDALONE_PREFIX, STORAGE};
+use crate::destroy;
 use crate::format::convert::{FormerStores, remove_metadata};
 use crate::format::{BodyStore, found};
 
@@ -57,7 +58,7 @@ impl Dbox {
                 }
 
                 if i64::from(number) < now_unix_s || needed.is_empty() {
-                    found(self.fs.unlink(&path))?;
+                    found(destroy::unlink_released(&*self.fs, &path))?;
                 } else {
                     // An empty file keeps a number reserved that the clock has not passed.
                     publish(&*self.fs, &tier.directory, &name, b"")?;
@@ -77,7 +78,7 @@ impl Dbox {
         let storage = self.root.join(STORAGE);
         for path in crate::dovecot::names(&*self.fs, &storage)?.iter().map(|name| storage.join(name)) {
             if self.fs.metadata(&path)?.length == 0 {
-                self.fs.unlink(&path)?;
+                destroy::unlink_released(&*self.fs, &path)?;
             }
         }
         if found(self.fs.remove_dir(&storage)).is_ok() {

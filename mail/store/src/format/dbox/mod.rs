@@ -38,6 +38,7 @@ use super::{
 };
 use crate::body::Body;
 use crate::bucket::Bucket;
+use crate::destroy;
 use crate::dovecot::dbox::metadata;
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
 use crate::dovecot::{BodyExtent, LegacyStore, MaildirQuota};
@@ -227,7 +228,7 @@ impl Dbox {
     }
 
     /// Returns the name of the standalone file for `base`, whether or not it exists.
-    fn standalone_name(base: &str) -> String {
+    pub(crate) fn standalone_name(base: &str) -> String {
         let entry = base.split(' ').nth(1).unwrap_or_default();
         format!("{STANDALONE_PREFIX}{entry}")
     }
@@ -364,7 +365,7 @@ impl Dbox {
         drop(file);
         let copied = message.copy(&*self.fs, &temporary, None);
         let linked = copied.and_then(|()| self.link_standalone(&temporary, base));
-        linked.and(self.fs.unlink(&temporary))
+        linked.and(self.fs.unlink_auxiliary(&temporary))
     }
 
     fn copy_standalone(&self, body: &Body, base: &str) -> Result<()> {
@@ -373,7 +374,7 @@ impl Dbox {
         drop(file);
         let linked = copied.and_then(|()| self.link_standalone(&temporary, base));
         // The temporary name is no longer needed, whether or not the link succeeded.
-        let removed = self.fs.unlink(&temporary);
+        let removed = self.fs.unlink_auxiliary(&temporary);
         linked.and(removed)
     }
 
@@ -522,7 +523,7 @@ impl BodyStore for Dbox {
     /// Only a standalone file is removed. An appended body stays until it is purged.
     fn unstage(&self, _mailbox: MailboxId, base: &str) {
         if let BaseTarget::Standalone = self.resolve(base)
-            && let Err(error) = self.fs.unlink(&self.standalone_path(base))
+            && let Err(error) = destroy::unlink_released(&*self.fs, &self.standalone_path(base))
             && !error.is_not_found()
         {
             tracing::debug!(%error, "cannot remove a staged file; it stays until the next purge");

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::tiers::StorageTier;
 use super::writer::{FileHeader, temporary_epoch};
 use super::{BaseTarget, Dbox, DboxKind, FILE_BYTES_MAX, METADATA_BYTES, STANDALONE_PREFIX, STORAGE};
+use crate::destroy;
 use crate::dovecot::BodyExtent;
 use crate::dovecot::dbox::metadata::{self, MAGIC};
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
@@ -325,11 +326,11 @@ impl Dbox {
         };
 
         if kept.is_empty() {
-            self.fs.unlink(path)?;
+            destroy::unlink_released(&*self.fs, path)?;
             // Remove the empty placeholder too. It has no header, so its epoch is known only here.
             let written = self.root.join(STORAGE).join(name);
             if tier.number > 0 && self.fs.metadata(&written).is_ok_and(|left| left.length == 0) {
-                self.fs.unlink(&written)?;
+                destroy::unlink_released(&*self.fs, &written)?;
             }
             return Ok(FilePurgeOutcome::Removed(length));
         }
@@ -374,7 +375,7 @@ impl Dbox {
         let renamed = written.and_then(|()| self.fs.rename(&temporary, path));
         if renamed.is_err() {
             // If this fails, the file is removed under a later epoch.
-            drop(self.fs.unlink(&temporary));
+            drop(self.fs.unlink_auxiliary(&temporary));
         }
         renamed?;
         self.fs.sync_dir(directory)
@@ -384,7 +385,7 @@ impl Dbox {
     pub(super) fn remove_temporaries(&self, directory: &Path, names: &[String]) -> Result<()> {
         let epoch = self.writer.lock().epoch();
         for name in names.iter().filter(|name| temporary_epoch(name).is_some_and(|made| made < epoch)) {
-            match self.fs.unlink(&directory.join(name)) {
+            match self.fs.unlink_auxiliary(&directory.join(name)) {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => {}
             }

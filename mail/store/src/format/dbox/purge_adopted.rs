@@ -22,6 +22,7 @@ use super::purge::{
     FilePurgeOutcome, PurgeTracker, RECLAIM_BYTES_MIN, REMOVED_AT_ONCE, REWRITTEN_AT_ONCE, Range, records,
 };
 use super::{BaseTarget, Dbox, DboxKind, Origin, STORAGE};
+use crate::destroy;
 use crate::dovecot::dbox::scan::message_header;
 use crate::dovecot::dbox::{HEADER_BYTES, check_mounted, read_at};
 use crate::dovecot::{BodyExtent, names};
@@ -217,7 +218,7 @@ impl Dbox {
         if is_all_holes(&*file, length, &holes)? {
             // Close first, because NFS silly-renames a file that is unlinked while open.
             drop(file);
-            self.fs.unlink(path)?;
+            destroy::unlink_released(&*self.fs, path)?;
             return Ok(FilePurgeOutcome::Removed(space));
         }
 

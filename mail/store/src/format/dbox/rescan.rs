@@ -147,7 +147,7 @@ impl Dbox {
             }
         }
 
-        match self.fs.unlink(&note) {
+        match self.fs.unlink_auxiliary(&note) {
             Err(error) if !error.is_not_found() => return Err(error),
             Ok(()) | Err(_) => {}
         }

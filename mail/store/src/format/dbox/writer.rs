@@ -263,7 +263,7 @@ impl Writer {
         }
         self.has_new_names = true;
 
-        self.fs.unlink(&temporary)?;
+        self.fs.unlink_auxiliary(&temporary)?;
         let file = self.fs.open_write(&self.path(self.number))?.into();
         Ok(CurrentDboxFile { file, end: line.len() as u64 })
     }

@@ -7,6 +7,7 @@ use nfs_compat::Result;
 
 use super::{Maildir, filename, layout};
 use crate::body::Body;
+use crate::destroy;
 use crate::format::{BodyStore, NewBody, found};
 
 impl Maildir {
@@ -20,7 +21,7 @@ impl Maildir {
             self.fs.sync_dir(path.parent().unwrap_or(&self.root))
         });
         if replaced.is_err() {
-            drop(self.fs.unlink(&temporary));
+            drop(self.fs.unlink_auxiliary(&temporary));
         }
         replaced
     }
@@ -55,7 +56,7 @@ impl Maildir {
             for part in &parts {
                 for name in crate::dovecot::names(&*self.fs, part)? {
                     if name.split(':').next().is_some_and(is_converted) {
-                        found(self.fs.unlink(&part.join(name)))?;
+                        found(destroy::unlink_released(&*self.fs, &part.join(name)))?;
                     } else if !part.ends_with("tmp") {
                         remaining += 1;
                     }

@@ -70,12 +70,12 @@ impl Maildir {
         }
         for entry in self.fs.read_dir(&directory)? {
             if STATE_FILES.iter().any(|prefix| entry.name.to_string_lossy().starts_with(prefix)) {
-                self.fs.unlink(&directory.join(&entry.name))?;
+                self.fs.unlink_auxiliary(&directory.join(&entry.name))?;
             }
         }
         self.fs.sync_dir(&directory)?;
 
-        self.fs.unlink(&directory.join(layout::ID_FILE))?;
+        self.fs.unlink_auxiliary(&directory.join(layout::ID_FILE))?;
         self.fs.sync_dir(&directory)
     }
 

@@ -317,7 +317,7 @@ impl Maildir {
         if name.is_inbox() {
             // INBOX is always the root. Its contents were moved into a folder externally, so that folder
             // becomes a separate mailbox.
-            self.fs.unlink(&from.join(layout::ID_FILE))?;
+            self.fs.unlink_auxiliary(&from.join(layout::ID_FILE))?;
             return self.create_mailbox(id, name);
         }
         if from == to {

@@ -225,6 +225,11 @@ pub(crate) fn unmapped_directories(fs: &dyn Fs, Tree { root, escape }: Tree<'_>)
 ///
 /// A link whose target is missing or unreadable is listed: the target may come back, and its message must not be expunged.
 pub(crate) fn files(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {
+    #[cfg(feature = "seeded-bugs")]
+    if crate::seeded::overlooks(directory) {
+        return Ok(Vec::new());
+    }
+
     let mut entries = fs.read_dir(directory)?;
     entries.retain(|entry| match kind_of(fs, directory, entry) {
         Ok(kind) => kind == EntryKind::File,
@@ -258,7 +263,7 @@ pub(crate) fn is_broken_path(error: &nfs_compat::Error) -> bool {
 
 /// Reads a directory's mailbox id. A corrupt file is treated as absent, so the mailbox is then identified by
 /// name.
-pub(super) fn read_id(fs: &dyn Fs, directory: &Path) -> Result<Option<MailboxId>> {
+pub fn read_id(fs: &dyn Fs, directory: &Path) -> Result<Option<MailboxId>> {
     match fs.read(&directory.join(ID_FILE), 64) {
         Ok(bytes) => {
             Ok(std::str::from_utf8(&bytes).ok().and_then(|text| MailboxId::parse_hex(text.trim_end())))

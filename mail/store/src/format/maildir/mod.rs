@@ -27,6 +27,7 @@ use super::{
     missing, stage_named,
 };
 use crate::body::Body;
+use crate::destroy;
 use crate::dovecot::{self, LegacyAcl};
 use crate::paths::Home;
 use crate::spool::Spooled;
@@ -52,7 +53,7 @@ mod saved_times;
 pub use filename::{arrival_order, base_epoch, named_size, named_wire_size};
 pub use layout::{
     ID_FILE, Tree, edited_acl_file, linked_inbox, path as directory_of, possible_paths as directories_of,
-    usable_path as usable_directory_of,
+    read_id, usable_path as usable_directory_of,
 };
 pub use lists::UidlistLine;
 pub use name_escape::NameEscape;
@@ -279,7 +280,7 @@ impl Maildir {
             let path = directory.join(&entry.name);
             let modified = self.fs.metadata(&path).map(|metadata| metadata.modified);
             if modified.is_ok_and(|modified| before.is_some_and(|before| modified < before)) {
-                removed += u64::from(self.fs.unlink(&path).is_ok());
+                removed += u64::from(self.fs.unlink_auxiliary(&path).is_ok());
             }
         }
         Ok(removed)
@@ -372,7 +373,7 @@ impl BodyStore for Maildir {
 
     fn unstage(&self, mailbox: MailboxId, base: &str) {
         if let Ok(mailbox) = self.mailbox(mailbox)
-            && let Err(error) = self.fs.unlink(&mailbox.lock().tmp(base))
+            && let Err(error) = destroy::unlink_released(&*self.fs, &mailbox.lock().tmp(base))
             && !error.is_not_found()
         {
             tracing::debug!(%error, "cannot remove a staged file; it stays until the next sweep");
@@ -426,7 +427,7 @@ impl BodyStore for Maildir {
         let mut mailbox = found.lock();
         mailbox.relist(&*self.fs)?;
         let Some(place) = mailbox.files.remove(base) else { return Ok(()) };
-        super::found(self.fs.unlink(&mailbox.path_at(base, &place))).map(drop)
+        super::found(destroy::unlink_released(&*self.fs, &mailbox.path_at(base, &place))).map(drop)
     }
 
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
@@ -453,7 +454,7 @@ impl BodyStore for Maildir {
                         Err(_) => false,
                     },
                 };
-                if stale && self.fs.unlink(&path).is_ok() {
+                if stale && destroy::unlink_released(&*self.fs, &path).is_ok() {
                     removed += 1;
                 }
             }

@@ -13,7 +13,7 @@ use model::VersionVector;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::AccountDirectory;
-use crate::accounts::homes::notes::write_note;
+use crate::accounts::homes::notes::{list_notes, write_note};
 use crate::volume::io_pool::{IoClass, Whose};
 
 const MARK_BYTES_MAX: u64 = 256;
@@ -37,6 +37,17 @@ impl AccountDirectory {
         let mark = self.restore_marks().join(account.to_string());
         self.fs.revalidate(&mark)?;
         self.fs.exists(&mark)
+    }
+
+    /// The accounts whose clients are deferred by a mark. Blocking.
+    pub fn awaiting_restore(&self) -> nfs_compat::Result<Vec<AccountKey>> {
+        let marks = list_notes(&*self.fs, &self.restore_marks())?;
+        let keys = marks.iter().filter_map(|mark| AccountKey::parse(mark.file_name()?.to_str()?));
+        let is_current = |key: &AccountKey| {
+            let generation = self.catalog.read().get(key.id).map_or(0, |entry| entry.record.generation());
+            generation == key.generation && (self.has_backups || generation > 0)
+        };
+        Ok(keys.filter(is_current).collect())
     }
 
     /// Marks accounts that this site does not have yet. Blocking.
@@ -105,10 +116,12 @@ impl Account {
     }
 
     pub async fn remove_restore_mark(&self) -> Result<(), AccountError> {
-        self.on_mark(|directory, name| match directory.fs.unlink(&directory.restore_marks().join(name)) {
-            Ok(()) => directory.fs.sync_dir(&directory.restore_marks()),
-            Err(error) if error.is_not_found() => Ok(()),
-            Err(error) => Err(error),
+        self.on_mark(|directory, name| {
+            match directory.fs.unlink_auxiliary(&directory.restore_marks().join(name)) {
+                Ok(()) => directory.fs.sync_dir(&directory.restore_marks()),
+                Err(error) if error.is_not_found() => Ok(()),
+                Err(error) => Err(error),
+            }
         })
         .await
     }

@@ -61,6 +61,14 @@ impl AccountDirectory {
         counts
     }
 
+    /// Notes the homes that are mounts of their own, which an earlier release has not done. Blocking.
+    pub fn learn_own_mounts(&self) -> nfs_compat::Result<()> {
+        let mounts = self.volumes.mounts();
+        let places = self.stored_accounts().flat_map(|entry| self.recorded_places(&entry));
+        let spelled = places.map(|place| self.real_root.join(self.relative(&place)));
+        self.volumes.enter_own_mounts(&*self.fs, spelled.filter(|place| mounts.at(place).is_some()))
+    }
+
     /// Fails if a lookup must not read this home now.
     pub(super) fn check_volume(&self, home: &Path) -> Result<(), Unavailable> {
         match self.volumes.root.obstacle().or_else(|| self.volumes.of_place(home).obstacle()) {

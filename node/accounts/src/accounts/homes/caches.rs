@@ -142,7 +142,11 @@ fn is_directory_of_texts(path: &Path) -> bool {
 }
 
 fn remove_entry(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<()> {
-    if is_directory_of_texts(path) { nfs_compat::probe::remove_all(fs, path) } else { fs.unlink(path) }
+    if is_directory_of_texts(path) {
+        nfs_compat::remove_auxiliary_tree(fs, path)
+    } else {
+        fs.unlink_auxiliary(path)
+    }
 }
 
 fn size_of_files(fs: &dyn Fs, directory: &Path) -> u64 {

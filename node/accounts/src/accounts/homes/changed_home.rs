@@ -14,6 +14,7 @@ use store::paths::Home;
 use super::directory::AccountDirectory;
 use super::files::{self, names};
 use super::relocation::is_vacant;
+use super::resolve::KEPT_HOMES;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::volume::tree_copy;
@@ -37,7 +38,7 @@ pub enum HomeChoice {
 
 /// A later end is greater.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct JournalEnd {
+pub(super) struct JournalEnd {
     segment: SegmentName,
     length: u64,
 }
@@ -47,6 +48,12 @@ impl AccountDirectory {
     pub fn other_home(&self, entry: &Entry, named: &Path) -> Option<PathBuf> {
         let placement = entry.stored().filter(|_| !entry.is_deletion_pending())?;
         (placement.home != self.relative(named)).then(|| self.absolute(&placement.home))
+    }
+
+    /// Whether the account has a home of its own here, other than `shared`. Its name then leads to no account in that
+    /// one, until the operator has merged or deleted it.
+    pub(super) fn has_home_apart(&self, entry: &Entry, shared: &Path) -> bool {
+        self.other_home(entry, shared).is_some_and(|own| !self.relative(&own).starts_with(KEPT_HOMES))
     }
 
     /// Blocking.
@@ -63,7 +70,7 @@ impl AccountDirectory {
             (_, Ok(None) | Err(_)) => HomeChoice::Recorded,
             (Ok(Some(old)), Ok(Some(new))) if new > old => HomeChoice::Named,
             _ if is_unfinished() => HomeChoice::Recorded,
-            // The old volume is gone. The witness shows whether the copy lacks anything.
+            // The old volume is gone. The account opens in the copy only with its witness.
             (Err(_), _) => HomeChoice::Named,
             (Ok(old), Ok(new)) if old == new => HomeChoice::EqualCopy,
             (Ok(_), Ok(_)) => HomeChoice::OutdatedCopy,
@@ -95,7 +102,7 @@ impl AccountDirectory {
     }
 
     /// `None` if the home does not have the account's journal.
-    fn journal_end(&self, entry: &Entry, home: &Path) -> Result<Option<JournalEnd>, AccountError> {
+    pub(super) fn journal_end(&self, entry: &Entry, home: &Path) -> Result<Option<JournalEnd>, AccountError> {
         if let Some(obstacle) = self.volumes.of_place(home).obstacle() {
             return Err(obstacle.into());
         }
@@ -103,6 +110,7 @@ impl AccountDirectory {
         let journal = Home::journal_in(home);
         fs.revalidate(&journal)?;
         if self.journal_in(home)? != Some(entry.record.id()) {
+            self.volumes.enter_own_mounts(&*fs, [self.volumes.real_path(&*fs, home)])?;
             return Ok(None);
         }
 
@@ -115,6 +123,12 @@ impl AccountDirectory {
     /// Whether the copy has each of the account's files in full, as it has not while `rsync` is at work. Blocking.
     pub fn is_complete_copy(&self, entry: &Entry, copy: &Path) -> bool {
         let Some(home) = self.other_home(entry, copy) else { return true };
+        // The copy's note still names the store around the old home, which the operator is about to remove.
+        if self.recorded_places(entry).iter().skip(1).any(|store| self.is_inside(&home, store)) {
+            self.note_unused_copy(entry, copy);
+            return false;
+        }
+
         let fs = &*self.owners.fs_of(entry.record.id());
         let mut compare = |path: &Path, found: Option<Metadata>| {
             let is_disposable =

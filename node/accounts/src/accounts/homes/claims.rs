@@ -66,7 +66,7 @@ impl AccountDirectory {
     ) -> nfs_compat::Result<()> {
         for file in self.claim_files(path) {
             if self.claimant_in(&file)? == Some(account) {
-                self.fs.unlink(&file)?;
+                self.fs.unlink_auxiliary(&file)?;
             }
         }
         Ok(())

@@ -148,6 +148,14 @@ impl AccountDirectory {
     /// Records the next version of a placement, in the home and then in the catalog. Only for the owner. Blocking.
     pub fn place(&self, mut entry: Entry, mut placement: Placement) -> Result<(), AccountError> {
         let home = self.absolute(&placement.home);
+        // The witness must never fall, so no account leaves a home for one with less of its journal.
+        if let Some(recorded) = self.other_home(&entry, &home)
+            && let Ok(end @ Some(_)) = self.journal_end(&entry, &recorded)
+            && self.journal_end(&entry, &home)? < end
+        {
+            return Err(AccountError::StoredElsewhere { recorded, wanted: home });
+        }
+
         placement.version += 1;
         entry.placement = Some(placement);
 
@@ -322,6 +330,11 @@ impl AccountStorage for AccountDirectory {
 
     fn has_account(&self, user: &UserName) -> bool {
         self.catalog.read().named(user).record.exists()
+    }
+
+    fn is_stored_apart(&self, entry: &PassdbEntry) -> bool {
+        let own = self.catalog.read().entry(&entry.account);
+        self.presumed_home(entry).is_some_and(|home| self.has_home_apart(&own, &home))
     }
 
     fn has_own_store(&self, entry: &PassdbEntry, other: &PassdbEntry) -> Result<bool, Unavailable> {

@@ -33,7 +33,7 @@ impl AccountDirectory {
 
         let fs = self.owners.fs_of(entry.record.id());
         for place in self.places_at(entry, &location)? {
-            if !place.kind.is_borrowed()
+            if place.kind.can_move()
                 && !self.is_inside(&place.path, home)
                 && has_former_name(&place.path)
                 && !self
@@ -66,7 +66,7 @@ impl AccountDirectory {
             }
             PlaceKind::MboxFolders => Some(location.mbox(default, user.as_str())?.root),
             PlaceKind::MboxInbox => location.mbox(default, user.as_str())?.inbox,
-            PlaceKind::Attachments | PlaceKind::Indexes => None,
+            PlaceKind::LinkedStore | PlaceKind::Attachments | PlaceKind::Indexes => None,
         }
     }
 

@@ -5,13 +5,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use nfs_compat::{EntryKind, Fs};
+use store::destroy::MOVE_PREFIX;
 
-use crate::volume::tree_copy::WORK_PREFIX;
+use crate::volume::tree_copy::DELETED_PREFIX;
 
 /// Maximum search depth below the mail root.
 const DEPTH_MAX: u32 = 16;
 /// Directories that belong to Roost, a Maildir or the filesystem, and hold no homes.
 const SKIPPED_DIRS: [&str; 7] = [".roost", "cur", "new", "tmp", "lost+found", ".snapshot", ".zfs"];
+/// Begin the names of directories with files that a move or a deletion has taken out of use.
+const SKIPPED_PREFIXES: [&str; 4] = [MOVE_PREFIX, DELETED_PREFIX, "roost-removing-", "roost-unused-"];
 /// Number of accounts between progress messages.
 pub const PROGRESS_EVERY: u64 = 1000;
 
@@ -71,7 +74,9 @@ fn scan_dir(
     entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     for entry in entries {
         let is_other = SKIPPED_DIRS.iter().any(|name| entry.name == *name)
-            || entry.name.as_encoded_bytes().starts_with(WORK_PREFIX.as_bytes());
+            || SKIPPED_PREFIXES
+                .iter()
+                .any(|start| entry.name.as_encoded_bytes().starts_with(start.as_bytes()));
         match entry.kind {
             EntryKind::Directory if !is_other => {
                 scan_dir(fs, &directory.join(&entry.name), depth - 1, if_forbidden, visit)?

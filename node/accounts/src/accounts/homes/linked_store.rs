@@ -6,8 +6,10 @@
 
 use std::path::{Path, PathBuf};
 
+use model::{AccountId, MailboxId};
 use nfs_compat::{Fs, Result, publish};
 use store::dovecot::StoreKind;
+use store::format::maildir;
 use store::location::ConfiguredLocation;
 
 use super::files::{ROOST_DIRS, names};
@@ -74,4 +76,19 @@ pub(super) fn target(fs: &dyn Fs, path: &Path) -> Option<PathBuf> {
 /// The stores that a home links to.
 pub(super) fn in_home(fs: &dyn Fs, home: &Path) -> impl Iterator<Item = PathBuf> {
     STORE_LINKS.iter().filter_map(move |name| target(fs, &home.join(name)))
+}
+
+/// The links that an operator has put in the place of the home's stores. A Maildir counts only with the account's id.
+pub(super) fn by_operator(fs: &dyn Fs, home: &Path, account: AccountId) -> Vec<PathBuf> {
+    let inbox = MailboxId::derive(account, None, "INBOX", 0);
+    let is_own = |link: &PathBuf| {
+        if link.ends_with("Maildir") {
+            matches!(maildir::read_id(fs, link), Ok(Some(id)) if id == inbox)
+        } else {
+            ["storage", "mailboxes"].iter().any(|name| matches!(fs.exists(&link.join(name)), Ok(true)))
+        }
+    };
+
+    let links = ["Maildir"].iter().chain(&STORE_LINKS).map(|name| home.join(name));
+    links.filter(|link| fs.read_link(link).is_ok() && target(fs, link).is_none()).filter(is_own).collect()
 }

@@ -7,6 +7,7 @@
 //! - An account that has had mail keeps its store. One that never had any is reinitialized when the location
 //!   names another store.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use account::{Owner, Request, Scan, Setup, Snapshot};
@@ -41,6 +42,7 @@ impl Account {
             return Err(AccountError::NotAdopted);
         }
         if is_new {
+            self.shared.directory.check_not_returning(&entry)?;
             self.check_home_unheld()?;
             if let Err(error) = self.free_former_home(&entry) {
                 tracing::warn!(user = self.user, %error, "cannot remove .roost/account from the former home");
@@ -80,7 +82,11 @@ impl Account {
         if let Some(store) = foreign.filter(|_| entry.applied == 0 || entry.record.follows_hand_back()) {
             self.files().attach_side_files(&store, &home)?;
         }
-        self.record_placement(entry, &home, state)?;
+        self.generation.store(entry.applied, Ordering::Release);
+        // Another home than the recorded one has to prove itself first.
+        if state != HomeState::Used || self.shared.directory.other_home(&entry, self.home()).is_none() {
+            self.record_placement(entry, &home, state)?;
+        }
         Ok(home)
     }
 
@@ -98,9 +104,17 @@ impl Account {
         };
 
         let store = store.filter(|store| !store.starts_with(self.home()));
-        let of_home = volumes.of_place(&volumes.real_path(fs, self.home()));
-        let of_store = store.as_ref().map(|store| volumes.of_place(&volumes.real_path(fs, store)));
-        self.volumes.set(of_home, of_store);
+        let real_home = volumes.real_path(fs, self.home());
+        let real_store = store.as_ref().map(|store| volumes.real_path(fs, store));
+        self.volumes
+            .set(volumes.of_place(&real_home), real_store.as_ref().map(|store| volumes.of_place(store)));
+
+        let named = home.configured_store().and_then(|noted| noted.root.strip_prefix(self.home()).ok());
+        let inner = ["", "Maildir", "mdbox", "sdbox"].map(Path::new).into_iter().chain(named);
+        volumes.enter_own_mounts(
+            fs,
+            inner.map(|below| real_home.iter().chain(below).collect()).chain(real_store),
+        )?;
 
         if state == HomeState::Used {
             return self.volumes.confirm();
@@ -188,7 +202,7 @@ impl Account {
         self.location.configured_store(self.shared.location.as_ref(), &self.user).map_err(AccountError::from)
     }
 
-    pub fn home(&self) -> &std::path::Path {
+    pub fn home(&self) -> &Path {
         &self.location.home
     }
 
@@ -318,7 +332,7 @@ impl Account {
         caches::remove(&*self.shared.fs, &self.shared.caches, self.id);
         self.remove_text_index();
         // A note that stays is older than any later witness.
-        let _ = self.shared.fs.unlink(&self.version_file());
+        let _ = self.shared.fs.unlink_auxiliary(&self.version_file());
         Ok(())
     }
 }

@@ -158,7 +158,7 @@ impl FileOwners {
         }
         match owner {
             Some(identity) => write_owner(&*self.fs, &self.notes, &name, &identity),
-            None => self.fs.unlink(&self.notes.join(name)),
+            None => self.fs.unlink_auxiliary(&self.notes.join(name)),
         }
     }
 }

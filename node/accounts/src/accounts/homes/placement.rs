@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A new account is in its home's copy and in the catalog before its first journal record.
 //! - A home that is missing, or that belongs to another account, is neither written nor recorded.
+//! - A home that the operator has moved or copied is recorded only after the account has opened there with its witness.
 
 use std::sync::atomic::Ordering;
 
@@ -76,6 +77,7 @@ impl Account {
         if state == HomeState::Used && directory.choose_home(&entry, home.home()) != HomeChoice::Named {
             return Err(AccountError::Moved);
         }
+        self.check_recorded_home_unneeded(&entry, home)?;
         if state == HomeState::New
             && let Some(recorded) = entry.stored().map(|placement| directory.absolute(&placement.home))
             && directory.journal_in(&recorded)? == Some(self.id)
@@ -113,6 +115,26 @@ impl Account {
         placement.version > 0 && entry.stored() == Some(&placement)
     }
 
+    /// Records the home in which the account has just opened, if the catalog has another.
+    pub(in crate::accounts) fn record_moved_home(&self, home: &Home) -> Result<(), AccountError> {
+        let entry = self.shared.directory.catalog.read().entry(&self.key);
+        match self.shared.directory.other_home(&entry, self.home()) {
+            Some(_) => self.record_placement(entry, home, HomeState::Used),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails with the trouble of the recorded home's volume, unless this home has all that is committed.
+    fn check_recorded_home_unneeded(&self, entry: &Entry, home: &Home) -> Result<(), AccountError> {
+        let Some(recorded) = self.shared.directory.other_home(entry, home.home()) else { return Ok(()) };
+        let Err(trouble) = self.shared.directory.journal_end(entry, &recorded) else { return Ok(()) };
+
+        let mark = self.shared.witness.read(self.id)?.map(|witness| witness.mark());
+        let is_complete =
+            mark.is_some_and(|mark| journal::read_exact(&*self.fs, &home.journal(), self.id, &mark).is_ok());
+        if is_complete { Ok(()) } else { Err(trouble) }
+    }
+
     /// Records that the account is in `home`.
     pub(super) fn record_placement(
         &self,
@@ -121,7 +143,6 @@ impl Account {
         state: HomeState,
     ) -> Result<(), AccountError> {
         let directory = &self.shared.directory;
-        self.generation.store(entry.applied, Ordering::Release);
         directory.owners.record(self.id)?;
         let is_needed = match state {
             HomeState::New => true,

@@ -31,6 +31,8 @@ pub enum PlaceKind {
     Home,
     /// A store that a mail location names.
     Store,
+    /// A store to which the operator has linked from the home. It stays where it is when the account moves.
+    LinkedStore,
     /// The `ALT=` of an adopted store. It need not exist.
     AdoptedAlternative,
     /// A store's directory on `mail.alternative`.
@@ -49,10 +51,15 @@ impl PlaceKind {
         matches!(self, Self::Attachments | Self::Indexes)
     }
 
+    /// Whether the place follows the account's name and settings.
+    pub fn can_move(self) -> bool {
+        !self.is_borrowed() && self != Self::LinkedStore
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Self::Home => "home",
-            Self::Store => "store",
+            Self::Store | Self::LinkedStore => "store",
             Self::AdoptedAlternative | Self::Alternative => "alternative",
             Self::MboxFolders | Self::MboxInbox => "mbox",
             Self::Attachments => "attachments",
@@ -66,6 +73,7 @@ impl PlaceKind {
             Self::AdoptedAlternative | Self::Alternative => "alternative storage",
             Self::Home
             | Self::Store
+            | Self::LinkedStore
             | Self::MboxFolders
             | Self::MboxInbox
             | Self::Attachments
@@ -127,6 +135,12 @@ impl AccountDirectory {
         };
         for root in store.iter().cloned().chain(linked_store::in_home(&*fs, home)) {
             add(PlaceKind::Store, root);
+        }
+        for link in linked_store::by_operator(&*fs, home, entry.record.id()) {
+            let root = self.volumes.real_path(&*fs, &link);
+            if root != self.volumes.real_path(&*fs, home) {
+                add(PlaceKind::LinkedStore, root);
+            }
         }
 
         let alternative =
@@ -236,7 +250,7 @@ fn target_of(fs: &dyn Fs, link: &Path) -> Option<PathBuf> {
 fn replace_link(fs: &dyn Fs, link: &Path, target: &Path) -> Result<()> {
     let temporary = link.with_extension("roost-new");
     // An interrupted attempt may have left it.
-    let _ = fs.unlink(&temporary);
+    let _ = fs.unlink_auxiliary(&temporary);
 
     super::side_files::link(fs, target, &temporary)?;
     fs.rename(&temporary, link)?;

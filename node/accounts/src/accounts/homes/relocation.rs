@@ -111,7 +111,7 @@ impl AccountDirectory {
         self.relative(path).starts_with(self.relative(outer))
     }
 
-    pub(super) fn is_same(&self, one: &Path, other: &Path) -> bool {
+    pub(in crate::accounts) fn is_same(&self, one: &Path, other: &Path) -> bool {
         self.relative(one) == self.relative(other)
     }
 
@@ -164,7 +164,7 @@ impl AccountDirectory {
         let configured = self.configured_path(place, wanted, user).filter(|_| has_settings);
 
         let to = match configured {
-            _ if place.kind.is_borrowed() => return None,
+            _ if !place.kind.can_move() => return None,
             Some(path) if place.kind == PlaceKind::Store && self.store_follows(plan, &place.path, &path) => {
                 path
             }
@@ -488,7 +488,7 @@ fn has_other_store(fs: &dyn Fs, directory: &Path, own: &Path, depth: u32) -> nfs
 }
 
 /// Like [`is_vacant`], and also true for an empty file.
-fn is_unused(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<bool> {
+pub(in crate::accounts) fn is_unused(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<bool> {
     match fs.metadata(path) {
         Ok(found) if found.kind == EntryKind::File => Ok(found.length == 0),
         Ok(_) | Err(_) => is_vacant(fs, path),
@@ -506,7 +506,7 @@ pub fn is_vacant(fs: &dyn Fs, home: &Path) -> nfs_compat::Result<bool> {
 }
 
 /// Fails at a file, so that one which has just appeared is safe.
-pub(super) fn remove_empty_tree(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<()> {
+pub(in crate::accounts) fn remove_empty_tree(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<()> {
     for entry in fs.read_dir(directory)? {
         remove_empty_tree(fs, &directory.join(entry.name))?;
     }

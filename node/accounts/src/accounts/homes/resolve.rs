@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Nothing here touches the volume if the account is where its user's entry and the catalog both say.
 //! - A name that a rename has freed reaches the renamed account only as an alias of its current name.
+//! - A name with a stored account of its own becomes an alias only by a command.
 //! - When in doubt, the entry is left as it is. Opening then refuses a home that has another account's journal.
 
 use std::path::{Path, PathBuf};
@@ -242,7 +243,7 @@ impl Resolver<'_> {
     /// The entry of the occupant's own user, if `user` is an alias of it.
     fn holder(&self, occupant: &Entry, user: &PassdbEntry, place: &Place) -> Result<Option<PassdbEntry>> {
         let key = &occupant.record.key;
-        if self.is_default_of_both(occupant, user, place) {
+        if self.is_another_person(occupant, user, place) {
             return Ok(None);
         }
 
@@ -265,9 +266,12 @@ impl Resolver<'_> {
         Ok(None)
     }
 
-    /// Two names are not aliases just because `mail.account_dir` fails to tell them apart.
-    fn is_default_of_both(&self, occupant: &Entry, user: &PassdbEntry, place: &Place) -> bool {
-        user.home.is_none() && self.directory.is_default_home_of(&occupant.record, &place.home)
+    /// Two names are not aliases just because `mail.account_dir` fails to tell them apart, or because the user database
+    /// has come to give two accounts one home.
+    fn is_another_person(&self, occupant: &Entry, user: &PassdbEntry, place: &Place) -> bool {
+        let own = self.directory.catalog.read().entry(&user.account);
+        (user.home.is_none() && self.directory.is_default_home_of(&occupant.record, &place.home))
+            || self.directory.has_home_apart(&own, &place.home)
     }
 
     /// Gives `user` the account that is in its store, unless that may be another person's.
@@ -278,7 +282,7 @@ impl Resolver<'_> {
             .last()
             .is_some_and(|last| matches!(last.cause, NamingCause::Displaced { .. }));
         let Some(placement) = occupant.stored() else { return Ok(None) };
-        if occupant.is_deletion_pending() || is_displaced || self.is_default_of_both(occupant, user, place) {
+        if occupant.is_deletion_pending() || is_displaced || self.is_another_person(occupant, user, place) {
             return Ok(None);
         }
 

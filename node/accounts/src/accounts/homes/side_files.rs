@@ -117,7 +117,7 @@ impl SideFiles {
             }
             // A directory with mail of its own stays, and stops the adoption.
             let is_directory = fs.read_link(beside).is_err() && fs.read_dir(beside).is_ok();
-            match if is_directory { fs.remove_dir(beside) } else { fs.unlink(beside) } {
+            match if is_directory { fs.remove_dir(beside) } else { fs.unlink_auxiliary(beside) } {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => {}
             }
@@ -145,7 +145,7 @@ pub(super) fn link(fs: &dyn Fs, original: &Path, link: &Path) -> Result<()> {
     fs.symlink(&original, link)
 }
 
-fn is_same_directory(fs: &dyn Fs, one: &Path, other: &Path) -> Result<bool> {
+pub(super) fn is_same_directory(fs: &dyn Fs, one: &Path, other: &Path) -> Result<bool> {
     let identity = |path| fs.metadata(path).map(|found| (found.inode, found.changed));
     Ok(identity(one)? == identity(other)?)
 }

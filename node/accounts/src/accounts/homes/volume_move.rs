@@ -8,26 +8,28 @@
 //!
 //! Invariants:
 //! - The account has a whole home at every step, and only step 4 removes anything.
-//! - A place is removed only if it has this move's `twin`. The original must not have changed since.
+//! - A place is removed only if it has this move's `twin`. The original must not have changed since, and
+//!   [`store::destroy`] must find each of its messages in the other place.
 //! - Files move into the work directory before they are removed. A stale owner finds that gone, and removes nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use model::AccountId;
-use nfs_compat::probe::remove_all;
-use nfs_compat::{Error, Fs, Inodes, Space, publish};
+use nfs_compat::{EntryKind, Error, Fs, Inodes, Space, publish, remove_auxiliary_tree};
 use serde::{Deserialize, Serialize};
+use store::destroy::{MOVE_PREFIX, MOVE_STAGING, PresentStore, Proof, Removals, Unproven, remove_staged};
 
 use super::directory::AccountDirectory;
 use super::notes::list_notes;
+use super::places::PlaceKind;
 use super::relocation::{Move, remove_empty_tree};
+use super::side_files::is_same_directory;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
-use crate::volume::tree_copy::{self, TreeCopy, TreeSize, WORK_PREFIX, unless_gone};
+use crate::volume::tree_copy::{self, TreeCopy, TreeSize, unless_gone};
 use crate::volume::{self, claim};
 
-const STAGING: &str = "files";
 const TWIN: &str = "twin";
 const DISCARDED: &str = "discarded";
 const NOTE_BYTES_MAX: u64 = 1 << 20;
@@ -79,7 +81,7 @@ impl AccountDirectory {
         let fs = &*self.owners.fs_of(account.id);
         let mut total = TreeSize::default();
         for step @ Move { from, to, .. } in moves {
-            let target = self.volumes.require_mounted(fs, to)?;
+            self.volumes.require_mounted(fs, to)?;
             self.check_movable(account, step)?;
             if let Some(mount) = self.volumes.mounts().below(&self.volumes.real_path(fs, from)) {
                 return Err(Error::new("copy", &mount.point, io::Error::other("it is a mount point")).into());
@@ -88,33 +90,40 @@ impl AccountDirectory {
             let size = tree_copy::measure(fs, from, account.home())?;
             total.bytes += size.bytes;
             total.files += size.files;
-
-            // A directory can have a quota of its own.
-            let space = fs.space(to.ancestors().find(|above| fs.metadata(above).is_ok()).unwrap_or(to))?;
-            let left = Space {
-                available_bytes: space.available_bytes.saturating_sub(total.bytes),
-                inodes: space.inodes.map(|inodes| Inodes {
-                    available: inodes.available.saturating_sub(total.files),
-                    ..inodes
-                }),
-                ..space
-            };
-            if account.shared.limits.full(left).is_some() {
-                return Err(AccountError::NoRoom {
-                    volume: target.path.clone(),
-                    bytes: total.bytes,
-                    files: total.files,
-                });
-            }
+            self.check_space(account, to, total)?;
         }
         Ok(total)
+    }
+
+    /// Fails if files of this size would leave less than the reserve at `place`.
+    pub fn check_space(&self, account: &Account, place: &Path, size: TreeSize) -> Result<(), AccountError> {
+        let fs = &*self.owners.fs_of(account.id);
+        let volume = self.volumes.require_mounted(fs, place)?;
+
+        // A directory can have a quota of its own.
+        let space = fs.space(place.ancestors().find(|above| fs.metadata(above).is_ok()).unwrap_or(place))?;
+        let left = Space {
+            available_bytes: space.available_bytes.saturating_sub(size.bytes),
+            inodes: space
+                .inodes
+                .map(|inodes| Inodes { available: inodes.available.saturating_sub(size.files), ..inodes }),
+            ..space
+        };
+        if account.shared.limits.full(left).is_some() {
+            return Err(AccountError::NoRoom {
+                volume: volume.path.clone(),
+                bytes: size.bytes,
+                files: size.files,
+            });
+        }
+        Ok(())
     }
 
     /// Any earlier move must have been [cleared up](Self::clear_up_move).
     pub fn begin_move(&self, account: AccountId, moves: &[Move]) -> nfs_compat::Result<Vec<TreeCopy>> {
         let places =
             moves.iter().map(|step| NotedMove { from: step.from.clone(), to: step.to.clone() }).collect();
-        let note = MoveNote { work_directory: format!("{WORK_PREFIX}{}", claim::random_id()), places };
+        let note = MoveNote { work_directory: format!("{MOVE_PREFIX}{}", claim::random_id()), places };
         let directory = self.moves_directory();
         let text = serde_json::to_vec(&note).map_err(|why| Error::new("write", &directory, why.into()))?;
         self.fs.create_dir_all(&directory)?;
@@ -124,7 +133,7 @@ impl AccountDirectory {
         for NotedMove { from, to } in note.places {
             // The account must not count as stuck if the target hangs.
             let fs = self.owners.fs_of(account);
-            let staging = to.join(&note.work_directory).join(STAGING);
+            let staging = to.join(&note.work_directory).join(MOVE_STAGING);
             fs.create_dir_all(&staging)?;
             copies.push(TreeCopy::new(fs, from, to, staging));
         }
@@ -132,7 +141,7 @@ impl AccountDirectory {
     }
 
     /// Removes what the account's last move has left, if anything.
-    pub fn clear_up_move(&self, account: &Account) -> Result<(), AccountError> {
+    pub fn clear_up_move(&self, account: &Account, removals: Removals<'_>) -> Result<(), AccountError> {
         let Some(note) = self.move_note(account.id)? else { return Ok(()) };
         let fs = &*self.owners.fs_of(account.id);
         account.granted_epoch()?;
@@ -140,7 +149,17 @@ impl AccountDirectory {
         let entry = self.catalog.read().entry(&account.key);
         let mut places = self.places(&entry)?;
         places.retain(|place| !matches!(fs.exists(&place.path), Ok(false)));
-        let is_used = |directory| places.iter().any(|place| self.is_inside(&place.path, directory));
+
+        // A link or a second mount can lead to a place under another path.
+        let is_used = |directory: &Path| {
+            let is_it = |above: &Path| {
+                self.is_same(above, directory) || matches!(is_same_directory(fs, above, directory), Ok(true))
+            };
+            places.iter().any(|place| place.path.ancestors().any(is_it))
+        };
+        let own =
+            places.iter().filter(|place| !place.kind.is_borrowed() && place.kind != PlaceKind::MboxInbox);
+        let present: Vec<PathBuf> = own.map(|place| place.path.clone()).collect();
 
         for NotedMove { from, to } in &note.places {
             for (place, other) in [(from, to), (to, from)] {
@@ -148,25 +167,67 @@ impl AccountDirectory {
                 fs.revalidate(&work.join(TWIN))?;
                 if fs.exists(&work.join(TWIN))? && !is_used(place) && is_used(other) {
                     self.check_unheld(fs, place, account.id, &|_| true)?;
-                    if place == from && !fs.exists(&work.join(DISCARDED))? {
-                        check_unchanged(fs, place, &work)?;
-                    }
-                    discard(fs, place, &work)?;
-                    self.release_claim(place, account.id)?;
+                    let former = FormerPlace { path: place, work: &work, is_original: place == from };
+                    self.discard(account, &former, &present, removals)?;
                 }
 
-                unless_gone(fs.unlink(&work.join(TWIN)))?;
-                unless_gone(remove_all(fs, &work))?;
+                unless_gone(fs.unlink_auxiliary(&work.join(TWIN)))?;
+                unless_gone(remove_staged(fs, &work.join(MOVE_STAGING), EntryKind::Directory))?;
+                unless_gone(remove_auxiliary_tree(fs, &work))?;
                 if !is_used(place) {
                     // A mount point stays, and so does a home that only root can remove.
                     let _ = fs.remove_dir(place);
+                    self.forget_unproven(place)?;
                 }
             }
         }
 
-        unless_gone(self.fs.unlink(&self.moves_directory().join(account.id.to_string())))?;
+        unless_gone(self.fs.unlink_auxiliary(&self.moves_directory().join(account.id.to_string())))?;
         Ok(())
     }
+
+    /// Fails, and tells the verdict, if the place may have the only copy of a message.
+    fn discard(
+        &self,
+        account: &Account,
+        former: &FormerPlace<'_>,
+        present: &[PathBuf],
+        removals: Removals<'_>,
+    ) -> Result<(), AccountError> {
+        let fs = &*self.owners.fs_of(account.id);
+        let FormerPlace { path, work, is_original } = *former;
+        let bin = work.join(DISCARDED);
+
+        // The owner has since taken the messages that the copy lacked for removed ones.
+        let removals = if self.is_noted_unproven(path)? { Removals::Unknown } else { removals };
+        let present = PresentStore::new(present, path, removals);
+        let proof = Proof::Duplicates(&present);
+
+        let mut unproven = proof.find_unproven(fs, path)?;
+        if is_original && !fs.exists(&bin)? {
+            unproven = find_changed(fs, path, work)?.or(unproven);
+        }
+        if unproven.is_none() {
+            move_into_bin(fs, path, &bin)?;
+            unproven = proof.destroy(fs, &bin)?;
+        }
+
+        if let Some(unproven) = unproven {
+            self.note_unproven(account.id, path, &unproven)?;
+            return Err(AccountError::MailLeft { place: path.to_owned(), example: unproven.0 });
+        }
+        self.release_claim(path, account.id)?;
+        self.volumes.forget_own_mount(fs, path)?;
+        Ok(())
+    }
+}
+
+/// One side of a move, from which the account is not served.
+#[derive(Clone, Copy)]
+struct FormerPlace<'a> {
+    path: &'a Path,
+    work: &'a Path,
+    is_original: bool,
 }
 
 fn work_directory(copy: &TreeCopy) -> &Path {
@@ -202,30 +263,28 @@ pub(super) fn put_in_place(fs: &dyn Fs, copy: &TreeCopy) -> nfs_compat::Result<(
     fs.sync_dir(&copy.staging)
 }
 
-/// Another program may still deliver to the old place. Both times are from the file server's clock.
-fn check_unchanged(fs: &dyn Fs, place: &Path, work: &Path) -> nfs_compat::Result<()> {
+/// Another program may still write to the old place. Both times are from the file server's clock.
+fn find_changed(fs: &dyn Fs, place: &Path, work: &Path) -> nfs_compat::Result<Option<Unproven>> {
     let since = fs.metadata(&work.join(TWIN))?.changed;
-    let mut check = |path: &Path, found: Option<nfs_compat::Metadata>| {
+    let mut changed = None;
+    tree_copy::walk(fs, place, &mut |path, found| {
         // A message's modification time is its date, which can be in the future.
-        if found.is_some_and(|found| found.modified > since && found.changed > since) {
-            let why = format!(
-                "the account has moved, but {} has changed since. Save what is new, remove the old place, and repeat the command",
-                path.display()
-            );
-            return Err(Error::new("remove", place, io::Error::other(why)));
+        let is_later = |found: nfs_compat::Metadata| found.modified > since && found.changed > since;
+        if found.is_some_and(is_later) {
+            changed = Some(Unproven(path.to_owned()));
         }
         Ok(())
-    };
+    })?;
 
-    check(place, Some(fs.fresh_dir_metadata(place)?))?;
-    tree_copy::walk(fs, place, &mut check)
+    let is_emptied = tree_copy::list(fs, place)?.is_empty();
+    let has_new_name = !is_emptied && fs.fresh_dir_metadata(place)?.modified > since;
+    Ok(changed.or_else(|| has_new_name.then(|| Unproven(place.to_owned()))))
 }
 
-fn discard(fs: &dyn Fs, place: &Path, work: &Path) -> nfs_compat::Result<()> {
-    let bin = work.join(DISCARDED);
-    if !fs.exists(&bin)? {
-        fs.create_dir(&bin)?;
-        fs.sync_dir(work)?;
+fn move_into_bin(fs: &dyn Fs, place: &Path, bin: &Path) -> nfs_compat::Result<()> {
+    if !fs.exists(bin)? {
+        fs.create_dir(bin)?;
+        fs.sync_dir(bin.parent().unwrap_or(bin))?;
     }
 
     // Without its journal, nobody takes the rest for the home.

@@ -236,7 +236,7 @@ impl AttachmentCache {
     /// Most messages have no file.
     fn remove<'a>(&self, names: impl Iterator<Item = &'a String>) {
         for name in names {
-            let _ = self.fs.unlink(&self.directory.join(name));
+            let _ = self.fs.unlink_auxiliary(&self.directory.join(name));
         }
     }
 }

@@ -39,7 +39,7 @@ impl ListedHold {
                 &account.id.to_string(),
                 &[account.user, &String::from_utf8_lossy(hold)],
             ),
-            None => fs.unlink(&account.hold_file()),
+            None => fs.unlink_auxiliary(&account.hold_file()),
         };
         match updated {
             Err(error) if !error.is_not_found() => {

@@ -1,26 +1,31 @@
 //! Keeps the files that deletions have set aside in `ROOT/.roost/aside`, and destroys them later. All functions block.
 //!
 //! Invariants:
-//! - What could not be read waits for an operator. Anything else has a period.
+//! - What could not be read waits for an operator. Anything else carries its expiry, so no node's settings
+//!   end it sooner.
 //! - Nothing is destroyed while the name is under a legal hold, or while its account is being brought back.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use backup::AccountKey;
 use catalog::{AccountRecord, coding};
-use nfs_compat::probe::remove_all;
 use nfs_compat::{Error, Fs, IdentityFs, Result, publish};
+use replication::AUDIT;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::moved_files::Bin;
-use super::plan::{delete_objects, unless_missing};
-use crate::accounts::homes::directory::AccountDirectory;
+use super::plan::delete_objects;
+use crate::accounts::RegistryContext;
+use crate::accounts::homes::directory::{AccountDirectory, NO_ACCOUNT};
 use crate::accounts::homes::files::names;
-use crate::accounts::homes::owners::read_owner;
+use crate::accounts::homes::owners::{Owner, read_owner};
 use crate::accounts::homes::storage::SiteStorage;
+use crate::time;
+use crate::volume::tree_copy::{self, TreeSize};
 
 /// Begins the name of a directory that expires.
 const EXPIRING: &str = "removed-";
@@ -34,6 +39,10 @@ const ORIGIN: &str = ".origin";
 const FILES: &str = "files";
 /// The note with the uid of such directories, unless that is the node's.
 pub(super) const OWNER: &str = "owner";
+/// The note with the end of the period, in UNIX microseconds.
+const EXPIRY: &str = "expiry";
+/// The period of an account that an earlier release has kept, on a node without `mail.keep_deleted`.
+const UNKNOWN_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RemainsKind {
@@ -150,29 +159,76 @@ impl Remains {
             .map_err(|error| Error::new("read", &path, std::io::Error::other(error)))
     }
 
+    pub(super) fn owner(&self, site_fs: &dyn Fs) -> Result<Owner> {
+        read_owner(site_fs, &self.directory.join(OWNER))
+    }
+
     pub(super) fn owner_fs(&self, site_fs: &Arc<dyn Fs>) -> Result<Arc<dyn Fs>> {
-        Ok(IdentityFs::wrap(Arc::clone(site_fs), read_owner(&**site_fs, &self.directory.join(OWNER))?))
+        Ok(IdentityFs::wrap(Arc::clone(site_fs), self.owner(&**site_fs)?))
+    }
+
+    /// The directories that have the files.
+    pub fn places(&self, site_fs: &dyn Fs) -> Result<Vec<PathBuf>> {
+        Ok(self.bins(site_fs)?.into_iter().map(|bin| bin.place).collect())
+    }
+
+    /// Objects are not counted.
+    pub fn size(&self, site_fs: &Arc<dyn Fs>) -> Result<TreeSize> {
+        let owner_fs = self.owner_fs(site_fs)?;
+        let mut size = TreeSize::default();
+        let mut linked = HashSet::new();
+        for place in self.places(&**site_fs)? {
+            tree_copy::walk(&*owner_fs, &place, &mut |_, found| {
+                size.add(found, &mut linked);
+                Ok(())
+            })?;
+        }
+        Ok(size)
+    }
+
+    fn period(&self, periods: Periods) -> Option<Duration> {
+        match self.kind {
+            RemainsKind::Unreadable => None,
+            RemainsKind::Removed => Some(periods.hold),
+            RemainsKind::Account if periods.keep_deleted.is_zero() => Some(UNKNOWN_PERIOD),
+            RemainsKind::Account => Some(periods.keep_deleted),
+        }
+    }
+
+    /// Begins the period.
+    pub(super) fn set_expiry(&self, fs: &dyn Fs, periods: Periods) -> Result<()> {
+        let Some(period) = self.period(periods) else { return Ok(()) };
+        let period_us = u64::try_from(period.as_micros()).unwrap_or(u64::MAX);
+        self.write(fs, EXPIRY, &time::unix_us().saturating_add(period_us))
+    }
+
+    /// `None` if they wait for an operator. `periods` apply only to what earlier releases have set aside.
+    pub fn expiry(&self, fs: &dyn Fs, periods: Periods) -> Result<Option<SystemTime>> {
+        let Some(period) = self.period(periods) else { return Ok(None) };
+        fs.revalidate(&self.directory.join(EXPIRY))?;
+        match self.read(fs, EXPIRY) {
+            Ok(unix_us) => Ok(UNIX_EPOCH.checked_add(Duration::from_micros(unix_us))),
+            Err(error) if error.is_not_found() => {
+                Ok(fs.fresh_dir_metadata(&self.directory)?.modified.checked_add(period))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Whether their period has ended, or a final deletion has ended it.
     pub fn is_due(&self, directory: &AccountDirectory, periods: Periods, now: SystemTime) -> Result<bool> {
-        let period = match self.kind {
-            RemainsKind::Unreadable => return Ok(false),
-            RemainsKind::Removed => periods.hold,
-            RemainsKind::Account => periods.keep_deleted,
-        };
+        let Some(expiry) = self.expiry(&*directory.fs, periods)? else { return Ok(false) };
         let is_final = self.account.is_some_and(|AccountKey { id, generation }| {
             directory.catalog.read().get(id).is_some_and(|entry| entry.record.is_finally_deleted(generation))
         });
-
-        let since = directory.fs.fresh_dir_metadata(&self.directory)?.modified;
-        Ok(is_final || now.duration_since(since).is_ok_and(|age| age > period))
+        Ok(is_final || now > expiry)
     }
 
     /// Returns false if they have to stay.
     pub fn destroy(&self, directory: &AccountDirectory, storage: &SiteStorage) -> Result<bool> {
         let fs = &*directory.fs;
-        if let Some(AccountKey { id, .. }) = self.account {
+        let id = self.account.map_or(NO_ACCOUNT, |account| account.id);
+        if self.account.is_some() {
             let generation = directory.catalog.read().get(id).map_or(0, |entry| entry.record.generation());
             let hold = storage.holds.join(id.to_string());
             fs.revalidate(&hold)?;
@@ -189,14 +245,19 @@ impl Remains {
             if let Some(name) = note.strip_suffix(ELSEWHERE)
                 && let Ok(place) = coding::decode::<PathBuf>(&fs.read(&self.directory.join(&note), u64::MAX)?)
                 && place.file_name().is_some_and(|last| last == name)
+                && !directory.destroy_deleted(&*owner_fs, &place, id)?
             {
-                unless_missing(remove_all(&*owner_fs, &place))?;
+                return Ok(false);
             }
         }
 
-        // Another node may be doing the same.
-        unless_missing(remove_all(fs, &self.directory))?;
-        Ok(true)
+        let has_returned = self.is_returning(fs)?;
+        let is_destroyed = directory.destroy_deleted(fs, &self.directory, id)?;
+        if is_destroyed && !has_returned {
+            let user = directory.holder_name(id);
+            tracing::info!(target: AUDIT, user, directory = %self.directory.display(), "kept files destroyed");
+        }
+        Ok(is_destroyed)
     }
 }
 
@@ -205,4 +266,10 @@ impl Remains {
 pub struct Periods {
     pub hold: Duration,
     pub keep_deleted: Duration,
+}
+
+impl Periods {
+    pub fn of(context: &RegistryContext) -> Self {
+        Self { hold: context.limits.hold, keep_deleted: context.storage.keep_deleted }
+    }
 }

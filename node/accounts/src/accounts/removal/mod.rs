@@ -17,6 +17,8 @@ pub mod proof;
 pub mod queue;
 mod rescue;
 pub mod retake;
+pub mod revival;
+pub mod unproven;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,6 +27,7 @@ use account::{OpenError, Owner};
 use catalog::{AccountRef, Deletion, DeletionCause, Entry, Generation};
 use model::{Dot, Epoch, VersionVector};
 use replication::AUDIT;
+use store::destroy::Removals;
 use store::format::dbox::is_deleted_object;
 use store::paths::Home;
 use store::spool::Spool;
@@ -127,7 +130,7 @@ impl Account {
         let epoch = self.granted_epoch()?;
         directory.refresh()?;
         self.revalidate_home()?;
-        if let Err(error) = directory.clear_up_move(self) {
+        if let Err(error) = directory.clear_up_move(self, Removals::Unknown) {
             tracing::warn!(user = self.user, %error, "the files of an interrupted move stay; remove them by hand");
         }
 
@@ -218,11 +221,16 @@ impl Removal<'_> {
             None if found == Found::Unopened && !plan.has_files() => Some(Vec::new()),
             None => None,
         };
+
+        // The time numbers the next generation. An owner that pauses after the fence therefore writes a deletion that
+        // is older than any of its successors', and cannot end an account that they have begun.
+        let at_us = time::unix_us();
+        self.fence()?;
         if let Some(exported) = exported {
-            self.entry.record.hand_back(time::unix_us(), shared.site, exported);
+            self.entry.record.hand_back(at_us, shared.site, exported);
         } else {
             let users = shared.directory.catalog.read().users_of(&self.entry);
-            self.entry.record.delete(time::unix_us(), Some(shared.site), seen, cause);
+            self.entry.record.delete(at_us, Some(shared.site), seen, cause);
             self.entry.record.set_deleted_users(users);
             if scope == DeletionScope::Final {
                 self.entry.record.make_deletion_final();
@@ -236,6 +244,13 @@ impl Removal<'_> {
         self.keep_for_undelete(&mut plan, owner.as_ref())?;
         drop(owner);
         self.finish(plan)
+    }
+
+    /// Fails unless this node still has the epoch, after a read that the coordination service has answered.
+    fn fence(&self) -> Result<(), AccountError> {
+        let shared = &self.account.shared;
+        shared.witness.read(self.account.id)?;
+        if shared.epochs.holds(self.account.id, self.epoch) { Ok(()) } else { Err(AccountError::Moved) }
     }
 
     /// Fails under a legal hold or a retention period. Returns `None` for an account that cannot be opened, so that
@@ -474,7 +489,7 @@ impl Removal<'_> {
         entry.record.uid_validity = entry.record.uid_validity.max(plan.uid_validity);
         account.shared.directory.commit(vec![entry])?;
 
-        if let Err(error) = nfs_compat::probe::remove_all(&*account.shared.fs, &self.workspace()) {
+        if let Err(error) = nfs_compat::remove_auxiliary_tree(&*account.shared.fs, &self.workspace()) {
             tracing::warn!(user = account.user, %error, "cannot remove the notes of a finished deletion");
         }
         let what = if self.entry.record.follows_hand_back() { "handed back" } else { "deleted" };

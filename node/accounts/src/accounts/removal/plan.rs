@@ -18,7 +18,7 @@ use nfs_compat::{Error, ErrorKind, Fs, Result, publish};
 use serde::{Deserialize, Serialize};
 use store::body::Body;
 
-use super::aside::{OWNER, Remains, RemainsKind};
+use super::aside::{OWNER, Periods, Remains, RemainsKind};
 use super::kept_account::KeptAccount;
 use super::proof::{LeftPlace, OwnFiles};
 use super::{Found, Removal};
@@ -122,12 +122,13 @@ impl Removal<'_> {
         let fs = &*account.fs;
         let site_fs = &**self.site_fs();
         let workspace = self.workspace();
+        self.check_identity(&plan.paths)?;
         let encoded = coding::encode(plan).map_err(|error| Error::new("write", &workspace, error))?;
         site_fs.create_dir_all(&workspace)?;
         publish(site_fs, &workspace, PLAN, &encoded)?;
 
         account.forget_witness(self.epoch)?;
-        unless_missing(site_fs.unlink(&account.files().hold_file()))?;
+        unless_missing(site_fs.unlink_auxiliary(&account.files().hold_file()))?;
         for path in &plan.paths {
             let name = path.file_name().unwrap_or_default();
             unless_missing(fs.rename(path, &path.with_file_name(&plan.bin).join(name)))?;
@@ -140,12 +141,13 @@ impl Removal<'_> {
             delete_objects(&account.shared.storage, account.id, &plan.objects)?;
         }
         for bin in plan.bins() {
-            unless_missing(nfs_compat::probe::remove_all(fs, &bin))?;
+            account.shared.directory.destroy_deleted(fs, &bin, account.id)?;
             unless_missing(fs.sync_dir(bin.parent().unwrap_or(&bin)))?;
         }
 
         for root in plan.roots.iter().rev() {
             account.shared.directory.release_claim(root, account.id)?;
+            account.shared.volumes.forget_own_mount(fs, root)?;
             // A directory that still holds other files stays.
             let _ = fs.remove_dir(root);
         }
@@ -169,6 +171,7 @@ impl Removal<'_> {
         );
         let aside = &remains.directory;
         fs.create_dir_all(aside)?;
+        remains.set_expiry(fs, Periods::of(&account.shared))?;
         if let Some(identity) = directory.owners.of_account(account.id)? {
             owners::write_owner(fs, aside, OWNER, &identity)?;
         }

@@ -4,8 +4,11 @@
 //! [holds](crate::accounts::homes::claims) it. The list of places starts at the home, so the home needs proof too: the
 //! account's journal, the catalog's record, or the user's entry in the user database.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
+
+use store::paths::Home;
 
 use super::{Found, Removal};
 use crate::accounts::error::AccountError;
@@ -73,10 +76,46 @@ impl Removal<'_> {
             self.note_unproven(&mut files)?;
         }
 
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::DeleteWrongHome) {
+            let wrong = account.home().with_file_name("bystander");
+            files.paths = [".roost", "Maildir"].map(|name| wrong.join(name)).into();
+        }
+
         for directory in account.files().claimed_alternatives()? {
             files.add_alternative(directory);
         }
         Ok(files)
+    }
+
+    /// Asks the files themselves whose they are, whatever has led the plan to them. It fails for a path in the home of
+    /// another account, and for a plan that leaves this account's journal behind.
+    pub(super) fn check_identity(&self, paths: &[PathBuf]) -> Result<(), AccountError> {
+        let account = self.account;
+        let directory = &account.shared.directory;
+        let journal_in =
+            |home: &Path| journal::account_of(&*account.fs, &Home::journal_in(home)).ok().flatten();
+
+        let parents: BTreeSet<&Path> = paths.iter().filter_map(|path| path.parent()).collect();
+        let foreign: Vec<&Path> = parents
+            .into_iter()
+            .filter(|home| journal_in(home).is_some_and(|found| found != account.id))
+            .collect();
+        for path in paths.iter().filter(|path| path.parent().is_some_and(|home| foreign.contains(&home))) {
+            if directory.claimant_of(path)? != Some(account.id) {
+                return Err(AccountError::NotCovered { path: path.clone() });
+            }
+        }
+
+        let Some(placement) = self.entry.stored() else { return Ok(()) };
+        let home = directory.absolute(&placement.home);
+        let is_taken = |path: &PathBuf| directory.is_inside(&Home::journal_in(&home), path);
+        match paths.first() {
+            Some(path) if !paths.iter().any(is_taken) && journal_in(&home) == Some(account.id) => {
+                Err(AccountError::NotCovered { path: path.clone() })
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     fn add_places(&self, files: &mut OwnFiles) -> Result<(), AccountError> {
@@ -90,7 +129,10 @@ impl Removal<'_> {
         let mut alternatives = Vec::new();
         for Place { kind, path } in directory.places_at(&self.entry, &account.location)? {
             match kind {
-                PlaceKind::Home | PlaceKind::Store | PlaceKind::AdoptedAlternative => stores.push(path),
+                PlaceKind::Home
+                | PlaceKind::Store
+                | PlaceKind::LinkedStore
+                | PlaceKind::AdoptedAlternative => stores.push(path),
                 PlaceKind::Alternative => alternatives.push(path),
                 PlaceKind::MboxFolders | PlaceKind::MboxInbox => files.roots.push(path),
                 PlaceKind::Attachments | PlaceKind::Indexes => {}

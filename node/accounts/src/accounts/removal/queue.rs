@@ -9,7 +9,7 @@ use std::time::Duration;
 use auth::UserName;
 use catalog::{AccountRecord, AccountRef, DeletionCause, Generation, Table, coding};
 use model::{AccountId, ContentId, EntryId, Flag, MailboxName, SiteId};
-use nfs_compat::probe::remove_all;
+use nfs_compat::remove_auxiliary_tree;
 use nfs_compat::{Error, Fs, Result, publish};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -132,7 +132,7 @@ impl Transfer {
             let directory = queue.join(name);
             if directory.extension().is_some_and(|extension| extension == DONE) {
                 // Another node may be doing the same.
-                let _ = remove_all(fs, &directory);
+                let _ = remove_auxiliary_tree(fs, &directory);
             } else {
                 waiting.push(Self { directory });
             }
@@ -164,7 +164,7 @@ impl Transfer {
         fs.rename(&self.directory, &done)?;
         fs.sync_dir(done.parent().unwrap_or(&done))?;
         // The next listing tries again.
-        let _ = remove_all(fs, &done);
+        let _ = remove_auxiliary_tree(fs, &done);
         Ok(())
     }
 }

@@ -99,7 +99,7 @@ impl Account {
         }
 
         self.queue_own(transfer, &queued, &ours, entry.record.current())?;
-        if_present(nfs_compat::probe::remove_all(&*self.shared.fs, &workspace))?;
+        if_present(nfs_compat::remove_auxiliary_tree(&*self.shared.fs, &workspace))?;
         self.commit_as_applied(entry)?;
         self.forget_witness(epoch)?;
 
@@ -191,7 +191,7 @@ impl Account {
                 continue;
             }
             if store.is_maildir_plus_plus() || folder == *root {
-                fs.unlink(&folder.join(ID_FILE))?;
+                fs.unlink_auxiliary(&folder.join(ID_FILE))?;
                 fs.sync_dir(&folder)?;
             } else {
                 // With `LAYOUT=fs`, such a folder has only the mail that Roost has stored.

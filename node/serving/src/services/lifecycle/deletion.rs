@@ -48,6 +48,9 @@ impl Lifecycle {
             return true;
         }
 
+        if self.take_back_returned_home(user, account).await {
+            return true;
+        }
         match self.move_to_next_user(account).await {
             Ok(is_moved) => is_moved || self.delete_if_removed(user, account).await,
             Err(error) => {
@@ -135,8 +138,11 @@ impl Lifecycle {
         }
 
         let directory = Arc::clone(&self.directory);
-        let found =
-            self.threads.run(Whose::Node, IoClass::Site, move || directory.journal_in(&named_home)).await??;
-        Ok(if found == Some(account_id(&user.account)) { user } else { recorded })
+        let id = account_id(&user.account);
+        let has_moved = self.threads.run(Whose::Node, IoClass::Site, move || {
+            let is_still_there = matches!(directory.journal_in(&directory.absolute(&recorded_home)), Ok(Some(found)) if found == id);
+            Ok::<_, AccountError>(!is_still_there && directory.journal_in(&named_home)? == Some(id))
+        });
+        Ok(if has_moved.await?? { user } else { recorded })
     }
 }

@@ -61,10 +61,7 @@ pub(super) struct WatchLeftovers {
 
 impl WatchLeftovers {
     pub(super) fn new(lifecycle: Lifecycle) -> Self {
-        let periods = Periods {
-            hold: lifecycle.registry.limits().hold,
-            keep_deleted: lifecycle.registry.storage().keep_deleted,
-        };
+        let periods = Periods::of(lifecycle.registry.context());
         let intervals = [periods.hold, periods.keep_deleted].into_iter().filter(|period| !period.is_zero());
         let expiry_interval = intervals.fold(EXPIRY_INTERVAL, Duration::min);
         Self { lifecycle, periods, expiry_interval, expired_at: None }

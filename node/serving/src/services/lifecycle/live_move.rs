@@ -11,8 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use account::handle::AccountHandle as _;
 use auth::UserName;
 use model::Epoch;
+use store::destroy::Removals;
 
 use super::door::Purpose;
 use super::served_home::HOME_MOVED;
@@ -117,8 +119,15 @@ impl LiveMove<'_> {
             Err(error) => return moved.map_or_else(|first| Ok(Err(first)), |()| Err(error)),
         };
 
+        let needed = account.needed_bases().await.map_err(AccountError::from)?;
         let directory = Arc::clone(&self.lifecycle.directory);
-        Ok(moved.and(self.on_volumes(move || directory.clear_up_move(&account)).await))
+        let has_moved = moved.is_ok();
+        let clear_up = move || {
+            let removals =
+                if has_moved { Removals::BeforeMove(&needed) } else { Removals::SinceMove(&needed) };
+            directory.clear_up_move(&account, removals)
+        };
+        Ok(moved.and(self.on_volumes(clear_up).await))
     }
 
     fn add_pause(&self, pause: Duration) {

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - Nothing is deleted on a standby, under a hold or a retention rule, if the home is found elsewhere, while its volume
 //!   does not show its marker, or if the directory around the home has vanished too.
+//! - Such a deletion is provisional: the account is back when its home is.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use model::{AccountId, VersionVector};
 use replication::agreement::{Agreement, PeerCopy};
 
 use super::door::Purpose;
+use super::served_home::HOME_MOVED;
 use super::{AccountAdminError, Lifecycle};
 use crate::accounts::Account;
 use crate::accounts::accept_loss::LossAction;
@@ -154,6 +156,45 @@ impl Lifecycle {
         let order = DeletionOrder::new(account.generation(), DeletionCause::MissingHome);
         self.remove_account(user.clone(), Some(order)).await?;
         Ok(())
+    }
+
+    /// Undoes the deletion of an account that has failed to open because its missing home is there again. Returns
+    /// whether to open it again.
+    pub(super) async fn take_back_returned_home(&self, user: &UserRecord, account: &Arc<Account>) -> bool {
+        let record = self.directory.catalog.read().entry(&account.key).record;
+        if !record.deletions.iter().any(|deletion| deletion.cause == DeletionCause::MissingHome) {
+            return false;
+        }
+
+        // The account would stay closed if this were cancelled.
+        let task = tokio::spawn(self.clone().try_take_back(user.clone(), Arc::clone(account)));
+        task.await.map_err(AccountError::from).flatten().unwrap_or_else(|error| {
+            tracing::warn!(user = account.user, %error, "cannot take back the home that was missing; will retry");
+            false
+        })
+    }
+
+    async fn try_take_back(self, user: UserRecord, account: Arc<Account>) -> Result<bool, AccountError> {
+        let examined = Arc::clone(&account);
+        if account.run_io(IoClass::Site, move || examined.returned_generation()).await??.is_none() {
+            return Ok(false);
+        }
+
+        let _one = self.registry.changing.lock().await;
+        if account.is_retired() {
+            return Ok(true);
+        }
+        let closed = Arc::clone(&account);
+        let work = self.threads.run(Whose::Node, IoClass::MustFinish, move || closed.take_home_back());
+        if !self.registry.retire(&account, work).await??? {
+            return Ok(false);
+        }
+
+        self.sessions.kick(&account.user, HOME_MOVED);
+        let account = self.registered(&user).await?;
+        account.losses(LossAction::Restored).await?;
+        account.rescan().await?;
+        Ok(true)
     }
 
     /// See [`Account::vanished_directory`].

@@ -150,7 +150,7 @@ async fn search(lifecycle: &Lifecycle, locking: &Locking, is_damaged: bool) -> R
         let root = lifecycle.homes.root().to_owned();
         lifecycle
             .threads
-            .run(Whose::Node, IoClass::Site, move || search_tree(&directory, &root, names, &left))
+            .run(Whose::Node, IoClass::Site, move || search_tree(&directory, &root, names, &left, is_damaged))
             .await??;
     }
 
@@ -191,16 +191,18 @@ fn search_tree(
     root: &Path,
     names: Vec<UserName>,
     wanted: &HashMap<AccountId, Known>,
+    is_damaged: bool,
 ) -> Result<()> {
     let keys: HashMap<_, _> = names.into_iter().map(|name| (account_id(&name), name)).collect();
     let mut found = Vec::new();
     let scanned = journal_scan::for_each_readable(&*directory.fs, root, &mut |home, _| {
-        if !is_set_aside(home) {
-            let key = |id| keys.get(&id).cloned().or_else(|| name_in_path(home, id));
-            found.extend(
-                identify(directory, home, None, &key)
-                    .filter(|entry| !is_backup(directory, entry, home, wanted)),
-            );
+        let key = |id| keys.get(&id).cloned().or_else(|| name_in_path(home, id));
+        // A copy of a home must not overrule an entry that is intact.
+        if let Some(entry) = identify(directory, home, None, &key)
+            && (is_damaged || !directory.catalog.read().is_stored(entry.record.id()))
+            && !is_backup(directory, &entry, home, wanted)
+        {
+            found.push(entry);
         }
         if found.len() == BATCH {
             directory.commit(std::mem::take(&mut found))?;
@@ -227,11 +229,6 @@ fn is_backup(
     let default = directory.default_home(&entry.record.key).filter(|default| default != home);
     !wanted.contains_key(&id)
         || default.is_some_and(|default| directory.journal_in(&default).is_ok_and(|found| found == Some(id)))
-}
-
-fn is_set_aside(home: &Path) -> bool {
-    let name = home.file_name().unwrap_or_default().to_string_lossy();
-    ["roost-deleted-", "roost-removing-", "roost-unused-"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// An id is a hash of the key, so a match is certain.

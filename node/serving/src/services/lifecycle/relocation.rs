@@ -9,9 +9,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use account::handle::AccountHandle as _;
 use auth::{UserName, UserRecord};
 use catalog::{AccountRecord, Entry, NamingCause};
 use model::user::account_id;
+use store::destroy::Removals;
 
 use super::live_move::{LiveMove, MoveControl};
 use super::{AccountAdminError, DEBOUNCE, Lifecycle};
@@ -257,11 +259,10 @@ impl Lifecycle {
         }
 
         let account = self.open_stored(key).await?;
+        let needed = account.needed_bases().await.map_err(AccountError::from)?;
         let directory = Arc::clone(&self.directory);
-        Ok(self
-            .threads
-            .run(Whose::Node, IoClass::Background, move || directory.clear_up_move(&account))
-            .await?)
+        let clear_up = move || directory.clear_up_move(&account, Removals::SinceMove(&needed));
+        Ok(self.threads.run(Whose::Node, IoClass::Background, clear_up).await?)
     }
 
     pub(super) async fn finish_rename(

@@ -8,6 +8,7 @@ use clap::Args;
 use crate::accounts::homes::directory::AccountDirectory;
 use crate::admin::AdminError;
 use crate::admin::accounts::{AccountEntry, AccountList, ListAccounts};
+use crate::admin::deleted_accounts::{self, DeletedEntry};
 use crate::admin::deletion::{AccountDeleted, AccountMerged, CheckDeletion, DeleteAccount, MergeAccount};
 use crate::admin::relocation::{AccountRelocated, PlaceMoved, RelocateAccount};
 use crate::admin::rename::{AccountRenamed, RenameAccount};
@@ -96,9 +97,40 @@ pub(crate) struct ListArgs {
     /// Show at most this many accounts
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
+    /// Show the deleted accounts that can be brought back, with their volumes, sizes and end dates
+    #[arg(long)]
+    deleted: bool,
+}
+
+async fn list_deleted(context: &Context, args: ListArgs) -> Result<Exit, AdminError> {
+    let auth = &context.running.services.auth;
+    let wanted = args.user.map(|user| auth.name(&user).map_or(user, |name| name.to_string()));
+    let mut entries = deleted_accounts::list(context).await?;
+    entries.retain(|entry| wanted.as_ref().is_none_or(|user| entry.user == *user));
+    entries.retain(|entry| args.after.as_ref().is_none_or(|after| entry.user > *after));
+    entries.truncate(args.limit.unwrap_or(usize::MAX));
+
+    let row = |entry: &DeletedEntry| {
+        let unknown = || "unknown".to_owned();
+        [
+            entry.user.clone(),
+            entry.deleted.clone(),
+            entry.kept_until.clone().unwrap_or_else(unknown),
+            entry.bytes.map_or_else(unknown, |bytes| bytes.to_string()),
+            entry.volume.display().to_string(),
+        ]
+    };
+    let heading = ["USER", "DELETED", "KEPT UNTIL", "BYTES", "VOLUME"];
+    context
+        .respond(table(heading, &Vec::from_iter(entries.iter().map(row))), serde_json::json!(entries))
+        .await
 }
 
 pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, AdminError> {
+    if args.deleted {
+        return list_deleted(context, args).await;
+    }
+
     let row = |entry: AccountEntry| {
         let used = if entry.used { "yes" } else { "no" };
         let has_user = entry.has_user.map_or("unknown", |has_user| if has_user { "yes" } else { "no" });

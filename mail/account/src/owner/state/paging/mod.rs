@@ -181,7 +181,7 @@ impl AccountImage {
             // [invalidated](SpillFile::invalidate).
             Err(damage) => {
                 healed.push(damage);
-                drop(paging.fs.unlink(&paging.path));
+                drop(paging.fs.unlink_auxiliary(&paging.path));
                 return None;
             }
         };

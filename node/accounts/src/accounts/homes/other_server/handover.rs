@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 
 use catalog::{AccountRecord, Generation, coding};
 use model::utf7::encode_utf7;
-use nfs_compat::probe::remove_all;
 use nfs_compat::{EntryKind, Error, Fs, Result, publish};
 use serde::{Deserialize, Serialize};
+use store::destroy::{HAND_BACK_STAGING, remove_staged};
 use store::dovecot::release::SCRIPTS;
 use store::dovecot::{Layout, LegacyStore, Location, StoreKind};
 use store::format::maildir::ID_FILE;
@@ -36,7 +36,6 @@ use crate::time;
 /// The file in the home.
 const NOTE: &str = "roost-hand-back";
 /// No server takes a name with two dots for a folder.
-const STAGING: &str = "..roost-hand-back";
 const PROBE: &str = "..roost-probe";
 const STORE: &str = "store";
 /// Name prefixes of the files in which either server describes the mailboxes.
@@ -132,8 +131,8 @@ impl AccountFiles<'_> {
 
         // A new directory in the home could change which format the account is taken to have.
         let beside = if root.starts_with(home.home()) && !fs.exists(root)? { home.home() } else { root };
-        if_present(remove_all(fs, &beside.join(STAGING)))?;
-        let directory = beside.join(STAGING).join(time::unix_us().to_string());
+        if_present(remove_staged(fs, &beside.join(HAND_BACK_STAGING), EntryKind::Directory))?;
+        let directory = beside.join(HAND_BACK_STAGING).join(time::unix_us().to_string());
 
         let mut folders = BTreeSet::new();
         if has_nested_folders {
@@ -175,7 +174,7 @@ impl AccountFiles<'_> {
             if !place.starts_with(&handover.root) || fs.exists(&handover.root)? {
                 fs.create_dir_all(&place)?;
                 publish(fs, &place, PROBE, b"")?;
-                fs.unlink(&place.join(PROBE))?;
+                fs.unlink_auxiliary(&place.join(PROBE))?;
             }
         }
         Ok(handover)
@@ -210,7 +209,7 @@ impl AccountFiles<'_> {
     }
 
     fn end_handover(&self, handover: &Handover) -> Result<()> {
-        self.fs.unlink(&self.home().join(NOTE))?;
+        self.fs.unlink_auxiliary(&self.home().join(NOTE))?;
         self.fs.sync_dir(self.home())?;
         remove_staging(&**self.fs, &handover.staging);
         Ok(())
@@ -307,7 +306,7 @@ impl Handover {
         fs.create_dir_all(&self.root)?;
 
         for file in &self.outdated {
-            if_present(fs.unlink(file))?;
+            if_present(fs.unlink_auxiliary(file))?;
             if_present(fs.sync_dir(file.parent().unwrap_or(file)))?;
         }
         for (from, to) in &self.copies {
@@ -413,7 +412,7 @@ pub(super) fn replace(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
 
 /// What stays behind does no harm, and the next attempt removes it.
 fn remove_staging(fs: &dyn Fs, directory: &Path) {
-    let _ = remove_all(fs, directory);
+    let _ = remove_staged(fs, directory, EntryKind::Directory);
     let _ = fs.remove_dir(directory.parent().unwrap_or(directory));
 }
 

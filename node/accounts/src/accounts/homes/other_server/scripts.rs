@@ -51,7 +51,7 @@ impl ExportedScripts {
     /// It can be repeated.
     pub(super) fn install(&self, fs: &dyn Fs, exported: &Path) -> Result<()> {
         if fs.read_link(&self.link).is_ok() {
-            fs.unlink(&self.link)?;
+            fs.unlink_auxiliary(&self.link)?;
         } else if if_present(fs.metadata(&self.link))?.is_some_and(|found| found.kind == EntryKind::File) {
             put_away(fs, &self.link)?;
         }

@@ -120,6 +120,7 @@ struct ReplicationState {
     was_alone: bool,
     /// True once a peer has returned operations that this site had lost.
     recovers_own_operations: bool,
+    returning_uids: recovery::spent_uids::ReturningUids,
     /// How long to wait for the bodies of merged messages, as a deadline in UNIX milliseconds
     /// ([`Owner::awaits_bodies`]).
     bodies_deadline_ms: u64,
@@ -213,6 +214,7 @@ impl Owner {
                 suspects_rollback,
                 was_alone: setup.sites.count() == 0,
                 recovers_own_operations: false,
+                returning_uids: Default::default(),
                 bodies_deadline_ms: 0,
                 conflicts: Conflicts::default(),
                 removal_guard: RemovalGuard::default(),

@@ -169,6 +169,7 @@ impl Owner {
             owner.note_restored();
             owner.recover(now, loss)?;
         }
+        owner.skip_uids_of_original(now, is_new);
         owner.reconcile_store(now, is_new)?;
         owner.warn_of_acl_files();
         Ok(owner)
@@ -430,6 +431,7 @@ impl LoadedAccount {
             after_lsns: corruption.after.iter().map(|entry| entry.lsn).collect(),
             has_gap: false,
             is_refilled: false,
+            is_suspected: false,
             lsn: JournalLoss::highest_lsn(corruption.before.iter().chain(&corruption.after), expected),
             proven_lsn: 0,
         };

@@ -14,7 +14,7 @@
 
 use std::collections::HashSet;
 
-use journal::{ReadError, read_remaining, read_tail};
+use journal::{ReadError, read_beyond, read_remaining, read_tail};
 use model::ModSeq;
 use store::format::Format;
 
@@ -146,8 +146,32 @@ pub fn open_after_restore(setup: Setup, now: Now) -> Result<Owner, OpenError> {
     open_with_loss(setup, witness.as_ref(), LostChanges::Gone, now)
 }
 
+/// Like [`open_after_restore`], for an account that is intact, and may as well have lost nothing.
+pub fn open_after_copy(setup: Setup, now: Now) -> Result<Owner, OpenError> {
+    let witness = setup.fencing.witness.read(setup.account)?;
+    let mut owner = open_with_loss(setup, witness.as_ref(), LostChanges::Suspected, now)?;
+
+    // The scan adds the message files that have no record.
+    for (id, _) in owner.existing_mailboxes() {
+        if let Err(refused) = owner.rescan_mailbox(now, id, true) {
+            owner.log_failure("cannot scan a mailbox of a copy; will retry", &refused);
+        }
+    }
+    owner.finish_batch(now, Vec::new());
+    owner.check_healthy().map_err(|refused| OpenError::NotStored(refused.to_string()))?;
+    Ok(owner)
+}
+
+/// Whether the journal has records that only a later witness can have committed.
+pub fn goes_beyond_witness(setup: &Setup) -> Result<bool, OpenError> {
+    let witness = setup.fencing.witness.read(setup.account)?;
+    let Some(witness) = witness.filter(|_| setup.fencing.volume == Volume::Shared) else { return Ok(false) };
+    Ok(!read_beyond(&*setup.fs, &setup.home.journal(), setup.account, &witness.mark())?.is_empty())
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LostChanges {
+    Suspected,
     Gone,
     AtPeer,
 }
@@ -167,6 +191,7 @@ fn open_with_loss(
     let mut start = LoadedAccount::read_remaining(&setup, witness)?;
     if let Some(loss) = &mut start.loss {
         loss.is_refilled = lost == LostChanges::AtPeer;
+        loss.is_suspected = lost == LostChanges::Suspected && loss.segment.is_none();
     }
 
     // The lost segments may be from the current epoch, and their names must not be reused.
@@ -205,6 +230,7 @@ impl LoadedAccount {
             after_lsns: Vec::new(),
             has_gap: false,
             is_refilled: false,
+            is_suspected: false,
             lsn: JournalLoss::highest_lsn(entries.iter(), mark.as_ref()),
             proven_lsn: 0,
         };

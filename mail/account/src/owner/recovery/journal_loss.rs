@@ -41,6 +41,8 @@ pub(crate) struct JournalLoss {
     pub(crate) has_gap: bool,
     /// True if a peer site sends the lost changes back. Skipping their UIDs would renumber those messages.
     pub(crate) is_refilled: bool,
+    /// True if nothing is known to be lost, so that there is no damage to report.
+    pub(crate) is_suspected: bool,
     /// No LSN up to this one is reused.
     pub(crate) lsn: u64,
     /// The last intact record before the damage.
@@ -71,7 +73,9 @@ impl Owner {
     /// have been used. The checkpoint commits with the record after it, and is complete even if a crash loses
     /// that record.
     pub(crate) fn recover(&mut self, now: Now, loss: JournalLoss) -> Result<(), OpenError> {
-        self.report_journal_loss(&loss);
+        if !loss.is_suspected {
+            self.report_journal_loss(&loss);
+        }
         self.recovery.lost_state = true;
         self.setup.format.begin_search()?;
         self.begin_incarnation(now);
@@ -108,7 +112,7 @@ impl Owner {
         self.image.view_builder = self.image.view_builder.with_history_reset(&self.image.state, modseq);
         if loss.is_refilled {
             self.replication.recovers_own_operations = true;
-            self.record_spent_uids(now);
+            self.skip_witnessed_uids(now);
         } else {
             let mailboxes: Vec<_> = self.image.state.mailboxes().map(|(id, _)| id).collect();
             for id in mailboxes {
@@ -184,7 +188,7 @@ impl Owner {
         // An external UID list can bring one mailbox close to the last UID. That must not exhaust all the
         // others.
         let given = Some(self.recovery.initial_high_water.uid).filter(|uid| *uid < UID_HIGH).unwrap_or(0);
-        let given = known.max(given);
+        let given = known.max(given).max(self.spent_uid(uid_validity));
         self.raise_uid_next(now, mailbox, given.saturating_add(1).saturating_add(UIDS_SKIPPED));
     }
 

@@ -11,5 +11,5 @@ pub(crate) mod old_state;
 pub mod outside_stores;
 pub(crate) mod read_failures;
 mod reinstate;
-mod spent_uids;
+pub(crate) mod spent_uids;
 pub(crate) mod uncommitted;

@@ -278,8 +278,9 @@ impl Owner {
 
         let last =
             newest.mailbox(id).map(|known| known.greatest_uid(uid_validity).max(known.horizon(uid_validity)));
+        let known = saved.max(self.spent_uid(uid_validity));
         let greatest =
-            [last, self.local_uid_floor(id, uid_validity)].into_iter().flatten().fold(saved, u32::max);
+            [last, self.local_uid_floor(id, uid_validity)].into_iter().flatten().fold(known, u32::max);
         self.skip_uids(now, id);
         if let Some(next) = uid_allocation::after_restore(greatest, self.setup.site, age_ms)
             && next < UID_HIGH

@@ -105,6 +105,7 @@ impl Owner {
 
         self.reconcile_duplicates(now, &came);
         self.record_conflicts(now);
+        self.skip_unreturned_uids(now);
         self.resolve_uids(now)?;
         self.follow_activity(now, from);
         Ok(self.sync_status(now))
@@ -181,6 +182,7 @@ impl Owner {
             self.handle_rollback(now, record.dot.rid());
         }
         self.receive_stamp(now, from, record.stamp)?;
+        self.note_change_received(&record);
 
         let mut staged_in = None;
         let mut location = None;
@@ -248,6 +250,7 @@ impl Owner {
     /// Starts a new incarnation because a peer has operations of this site, up to the given incarnation, that
     /// a volume rollback lost. Their dots must not be reused (R-JR6).
     pub(crate) fn handle_rollback(&mut self, now: Now, lost: ReplicaId) {
+        self.note_own_change_returned();
         if self.replication.recovers_own_operations && lost < self.replica {
             return;
         }
@@ -450,6 +453,8 @@ impl Owner {
         let merged = self.image.merge(theirs, &before, modseq, &base);
         merged.map_err(|unmerged| Refused::Unavailable(unmerged.to_string()))?;
 
+        let is_first_copy = before.iter().all(|(replica, _)| replica.site() == self.setup.site);
+        self.replication.returning_uids.is_due |= is_first_copy && self.setup.rollback.reset_unix_ms() > 0;
         self.replication.late_adoptions = LateAdoptions { entries: adoptions, may_have_mailboxes: true };
         self.keep_merged(now, &before);
         self.add_conflicts(theirs.site(), conflicts);
@@ -481,6 +486,7 @@ impl Owner {
             self.image.state.duplicate_candidates().map(|entry| self.merged_candidate(entry)).collect();
         self.reconcile_duplicates(now, &received);
         self.record_conflicts(now);
+        self.skip_unreturned_uids(now);
         self.resolve_uids(now)?;
 
         let records = self.take_records()?;

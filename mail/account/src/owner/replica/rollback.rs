@@ -10,7 +10,7 @@
 //!   neither is extended.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use model::ids::SITES_MAX;
 use model::uid_allocation::{self, UidAuthority};
@@ -52,6 +52,10 @@ pub struct RollbackState {
     postponed: Mutex<Postponed>,
     /// The last incarnation of this site in a backup that is about to be restored.
     incarnation: AtomicU32,
+    /// When this site began empty in the place of an earlier one, or 0.
+    reset_unix_ms: AtomicU64,
+    /// If the next owner opens a copy, when that was found to be one. Otherwise 0.
+    copied_unix_ms: AtomicU64,
 }
 
 impl Default for RollbackState {
@@ -64,6 +68,8 @@ impl Default for RollbackState {
             uid_validity: AtomicU32::default(),
             postponed: Mutex::default(),
             incarnation: AtomicU32::default(),
+            reset_unix_ms: AtomicU64::default(),
+            copied_unix_ms: AtomicU64::default(),
         }
     }
 }
@@ -96,6 +102,24 @@ impl RollbackState {
 
     pub(crate) fn incarnation_floor(&self) -> u32 {
         self.incarnation.load(Ordering::Relaxed)
+    }
+
+    /// Records that this site may have had the account before that time, and has lost it.
+    pub fn note_reset(&self, unix_ms: u64) {
+        self.reset_unix_ms.store(unix_ms, Ordering::Relaxed);
+    }
+
+    pub(crate) fn reset_unix_ms(&self) -> u64 {
+        self.reset_unix_ms.load(Ordering::Relaxed)
+    }
+
+    /// Makes the next owner skip the UIDs that the original of this copy may have assigned until then.
+    pub fn note_copy(&self, unix_ms: u64) {
+        self.copied_unix_ms.store(unix_ms.max(1), Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_copy_note(&self) -> Option<u64> {
+        Some(self.copied_unix_ms.swap(0, Ordering::Relaxed)).filter(|unix_ms| *unix_ms > 0)
     }
 
     /// Whether UID assignment is suspended at this site.

@@ -361,5 +361,7 @@ fn a_strict_site_wiped_within_its_first_second_reuses_no_uid() {
     pair.a.run(sent);
     assert_eq!(pair.check()[0].texts("INBOX"), []);
     pair.link(true);
-    assert_eq!(pair.agree().texts("INBOX"), [(1, "forgotten"), (2, "new")]);
+    // The site may have given out more UIDs than its peer has seen.
+    let above_floor = model::uid_allocation::peer_uid_bound(1) + 1;
+    assert_eq!(pair.agree().texts("INBOX"), [(1, "forgotten"), (above_floor, "new")]);
 }

@@ -103,7 +103,7 @@ impl JoiningNode<'_> {
 
         let known_id = startup_check::served_tree_id(fs, config);
         let own = Claim::new(fs, config, known_id, incarnation, &locking.member_stores())?;
-        let claim = claim::take(fs, &config.mail.root, own)?;
+        let claim = claim::take(fs, &config.mail.root, own)?.for_node(fs, config)?;
 
         if floor == 0 {
             replication::refill::begin_if_empty(fs, config)?;

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::{time, volume};
 
 const FILE: &str = "tree";
+const NODE_LOCKS: &str = "nodes";
 const BYTES_MAX: u64 = 16 << 10;
 /// Interval at which a serving node checks the claim and, on a network filesystem, touches it.
 pub(super) const RENEW_EVERY: Duration = Duration::from_secs(10);
@@ -162,6 +163,22 @@ pub fn lock(root: &Path, mode: LockMode) -> Result<TreeLock> {
     })
 }
 
+/// Keeps other processes with this node's id on this host from the tree, such as one with a copy of its state. Returns
+/// `None` if the volume is unwritable. Blocking.
+fn lock_node(fs: &dyn Fs, root: &Path, node: u8) -> Result<Option<TreeLock>> {
+    let directory = volume::directory(root).join(NODE_LOCKS).join(node.to_string());
+    match fs.create_dir_all(&directory) {
+        Err(error) if error.is_unwritable() => return Ok(None),
+        created => created?,
+    }
+
+    match TreeLock::acquire(&directory, LockMode::Exclusive) {
+        Ok(lock) => Ok(Some(lock)),
+        Err(LockError::Held { .. }) => Err(TreeRefused::InUse(root.to_owned()).into()),
+        Err(LockError::Failed(error)) => Err(error.into()),
+    }
+}
+
 /// Records `own` on the volume, unless the tree is another node's. Blocking.
 pub fn take(fs: &dyn Fs, root: &Path, mut own: Claim) -> Result<HeldClaim> {
     let directory = volume::directory(root);
@@ -192,13 +209,15 @@ pub fn take(fs: &dyn Fs, root: &Path, mut own: Claim) -> Result<HeldClaim> {
                 .and_then(|()| publish_new(fs, &directory, FILE, text.as_bytes())),
         };
         match written {
-            Ok(()) => return Ok(HeldClaim { recorded: Some(own.clone()), own }),
+            Ok(()) => return Ok(HeldClaim { recorded: Some(own.clone()), own, _node_lock: None }),
             Err(error) if error.is_exists() => {
                 fs.revalidate(&path(root))?;
                 std::thread::sleep(POLL_EVERY);
             }
             // Mail stays readable on a volume that is full or read-only.
-            Err(error) if error.is_unwritable() => return Ok(HeldClaim { own, recorded: found }),
+            Err(error) if error.is_unwritable() => {
+                return Ok(HeldClaim { own, recorded: found, _node_lock: None });
+            }
             Err(error) => return Err(error.into()),
         }
     }
@@ -241,9 +260,16 @@ pub struct HeldClaim {
     own: Claim,
     /// What the volume had when the node started. It differs from `own` if the volume was unwritable.
     recorded: Option<Claim>,
+    _node_lock: Option<Arc<TreeLock>>,
 }
 
 impl HeldClaim {
+    /// Fails if this node is running on this host already. Blocking.
+    pub fn for_node(self, fs: &dyn Fs, config: &Config) -> Result<Self> {
+        let lock = lock_node(fs, &config.mail.root, config.node.id)?;
+        Ok(Self { _node_lock: lock.map(Arc::new), ..self })
+    }
+
     pub fn tree_id(&self) -> Option<&str> {
         self.recorded.as_ref().map(|claim| claim.id.as_str())
     }

@@ -28,7 +28,7 @@ use crate::volume::{claim, startup_check};
 #[derive(Clone, PartialEq, Eq)]
 pub enum Audience {
     Everybody,
-    /// Only commands, and it makes no backup. This is for the restore of a lost site.
+    /// Only commands. This is for the restore of a lost site.
     Operator,
     /// Only `roost rehearse`, which has put the stores on overlays.
     Rehearsal(Scratch),
@@ -103,7 +103,6 @@ fn prepare_site(file: &NodeFile, audience: &Audience, run_as: Option<RunAs>) -> 
     logging::set_level(config.log.level);
     if *audience == Audience::Operator {
         config.listen = config::Listen { peer: config.listen.peer, ..config::Listen::default() };
-        config.backup.every = None;
     }
 
     // Root creates no directory that only the site's settings name.

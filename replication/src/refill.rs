@@ -2,6 +2,9 @@
 //!
 //! Such a site cannot know what it lacks, so it asks. The marker file `ROOT/.roost/refilling` keeps the state for
 //! all nodes and across restarts. An operator can end the wait by removing it.
+//!
+//! Nor can it know whether it is new or was reset, which decides whether clients have seen UIDs that it must skip. Its peers
+//! tell it: each keeps a file `ROOT/.roost/known-SITE` once that site has been complete.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,11 +14,13 @@ use async_trait::async_trait;
 use config::Config;
 use jobs::{Job, Next, Trigger};
 use nfs_compat::{EntryKind, Fs, Result, publish};
+use rpc::replication::SiteHeartbeat;
 use store::volume_io::IoClass;
 
 use crate::host::Host;
-use crate::replicator::Replicator;
+use crate::replicator::{PeerSite, Replicator};
 
+const KNOWN_PREFIX: &str = "known-";
 const MARKER: &str = "refilling";
 const MARKER_CONTENTS: &[u8] =
     b"This site began empty, and its peers have not sent all their accounts yet.\n";
@@ -44,6 +49,24 @@ pub fn begin_if_empty(fs: &dyn Fs, config: &Config) -> Result<()> {
 impl Replicator {
     pub fn is_refilling(&self) -> bool {
         self.is_refilling.load(Ordering::Acquire)
+    }
+
+    /// When this node started, if it is refilling a site that has served before.
+    pub fn reset_unix_ms(&self) -> Option<u64> {
+        let was_reset = self.is_refilling() && self.was_reset.load(Ordering::Relaxed);
+        was_reset.then(|| (crate::time::unix_us() / 1000).saturating_sub(self.now_ms()))
+    }
+
+    pub(crate) fn note_refill_state(&self, peer: &PeerSite, theirs: &SiteHeartbeat) {
+        self.was_reset.fetch_or(theirs.knows_receiver && self.is_refilling(), Ordering::Relaxed);
+        if !theirs.is_refilling {
+            peer.is_known.send_if_modified(|is_known| !std::mem::replace(is_known, true));
+        }
+    }
+
+    /// Blocking.
+    pub(crate) fn has_known(&self, site: &str) -> Result<bool> {
+        self.fs.exists(&self.directory.join(format!("{KNOWN_PREFIX}{site}")))
     }
 
     /// Reads the marker file. Blocking.
@@ -86,6 +109,41 @@ impl Replicator {
             }
         }
         true
+    }
+}
+
+/// Records that a peer has been complete.
+pub(crate) struct RememberPeer {
+    pub(crate) replicator: Arc<Replicator>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) peer: Arc<PeerSite>,
+}
+
+#[async_trait]
+impl Job for RememberPeer {
+    fn name(&self) -> String {
+        format!("remember site {}", self.peer.name)
+    }
+
+    fn trigger(&self) -> Trigger {
+        Trigger::on(self.peer.is_known.subscribe())
+    }
+
+    async fn step(&mut self) -> anyhow::Result<Next> {
+        if !*self.peer.is_known.borrow() {
+            return Ok(Next::OnTrigger);
+        }
+
+        let replicator = Arc::clone(&self.replicator);
+        let site = self.peer.name.clone();
+        let record = move || {
+            if replicator.has_known(&site)? {
+                return Ok(());
+            }
+            publish(&*replicator.fs, &replicator.directory, &format!("{KNOWN_PREFIX}{site}"), b"")
+        };
+        self.host.volume().run(IoClass::Command, record).await??;
+        Ok(Next::Never)
     }
 }
 

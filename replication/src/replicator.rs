@@ -47,7 +47,7 @@ use crate::peer::policy::PeerPolicy;
 use crate::peer::restart_check::RestartCheck;
 use crate::receive::missing_bodies::WatchPendingBodies;
 use crate::receive::removal_guard::GuardedAccounts;
-use crate::refill::WatchRefill;
+use crate::refill::{RememberPeer, WatchRefill};
 use crate::send::acked::AckedPositions;
 use crate::send::catch_up::CatchUpProgress;
 use crate::send::scheduler::SendScheduler;
@@ -109,6 +109,8 @@ pub struct Replicator {
     pub(crate) wake_catch_up: Notify,
     /// See [`crate::refill`].
     pub(crate) is_refilling: AtomicBool,
+    /// True once a peer has said that it knew this site before the refill.
+    pub(crate) was_reset: AtomicBool,
     pub(crate) surveys: SurveyReports,
 }
 
@@ -148,6 +150,8 @@ pub struct PeerSite {
     pub(crate) was_called: AtomicBool,
     /// True if an operator has paused replication with this peer in both directions.
     pub(crate) paused: AtomicBool,
+    /// True if the peer has ever been heard from while it was not being refilled.
+    pub(crate) is_known: watch::Sender<bool>,
     pub(crate) mode: ReplicationMode,
     pub(crate) policy: PeerPolicy,
     pub(crate) scheduler: SendScheduler,
@@ -191,6 +195,8 @@ impl Replicator {
             run: rand::random::<u64>().max(1),
             up_ms: 0,
             catalog: None,
+            is_refilling: false,
+            knows_receiver: false,
         };
 
         let superblock = store::paths::superblock(&config.mail.root);
@@ -218,6 +224,7 @@ impl Replicator {
             has_come: AtomicBool::new(false),
             wake_catch_up: Notify::new(),
             is_refilling: AtomicBool::new(false),
+            was_reset: AtomicBool::new(false),
             surveys: SurveyReports::default(),
         });
         replicator.set_peers(&config.replication.site)?;
@@ -278,6 +285,7 @@ impl Replicator {
             unsettled: Mutex::default(),
             measured_streams: Mutex::default(),
             paused: AtomicBool::new(paused),
+            is_known: watch::Sender::new(self.has_known(&site.name)?),
             mode: site.mode,
             policy: PeerPolicy::new(slot, site),
             scheduler: SendScheduler::new(),
@@ -518,6 +526,20 @@ impl Replicator {
         Ok(true)
     }
 
+    /// Whether this site is a copy, which reaches no peer.
+    pub fn is_isolated(&self) -> bool {
+        self.tls.is_isolated()
+    }
+
+    /// Call it when a copy has become live. Clients then wait for the peers' answers, as after a start.
+    pub fn end_isolation(&self) {
+        for peer in self.peers.iter().filter(|peer| peer.is_down() && !peer.is_paused()) {
+            peer.was_called.store(false, Ordering::Relaxed);
+            peer.exchange.gate.close();
+            peer.called.notify_one();
+        }
+    }
+
     /// Like [`Self::start`], for peers that were added while the node serves. They have nothing that logins would
     /// have to wait for, and lack all accounts.
     pub fn start_added(self: &Arc<Self>, host: Arc<dyn Host>, jobs: &jobs::Runner) {
@@ -539,6 +561,11 @@ impl Replicator {
             let pulse = Arc::clone(peer).keep_pulse(Arc::clone(self));
             jobs.on(self.control.clone()).keep(format!("keep the pulse of site {}", peer.name), pulse);
             jobs.start(MeasureLag { replicator: Arc::clone(self), peer: Arc::clone(peer) });
+            jobs.start(RememberPeer {
+                replicator: Arc::clone(self),
+                host: Arc::clone(&host),
+                peer: Arc::clone(peer),
+            });
 
             let replicator = Arc::clone(self);
             let peer = Arc::clone(peer);
@@ -569,6 +596,8 @@ impl Replicator {
             reaches: self.reachable_mask(),
             up_ms,
             catalog: self.catalog_digests(to),
+            is_refilling: self.is_refilling(),
+            knows_receiver: *to.is_known.borrow(),
             ..self.own.clone()
         }
     }

@@ -168,6 +168,12 @@ pub fn accept(tls: &NodeTls, stream: TcpStream) -> BoxFuture<'_, Result<Incoming
         let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
         let stream = shaken.map_err(|_| PeerHandshakeError::Slow)??;
 
+        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        if let Some(Ok(caller)) = presented.map(identity_of) {
+            tls.check_may_reach(caller.home_site())
+                .map_err(|error| PeerHandshakeError::Certificate(error.to_string()))?;
+        }
+
         if stream.get_ref().1.alpn_protocol() == Some(ENROLMENT_ALPN) {
             return Ok(Incoming::Enrolment(EnrolmentStream::new(stream)));
         }

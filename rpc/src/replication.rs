@@ -55,6 +55,9 @@ pub struct SiteHeartbeat {
     pub up_ms: u64,
     /// `None` if the sender's release has no account catalog.
     pub catalog: Option<CatalogDigests>,
+    pub is_refilling: bool,
+    /// True if the sender has ever heard from the receiving site while that was not being refilled.
+    pub knows_receiver: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -580,6 +583,8 @@ impl SiteHeartbeat {
             up_ms: self.up_ms,
             catalog: self.catalog.map(|digests| digests.own),
             pulled: self.catalog.and_then(|digests| digests.pulled),
+            refilling: self.is_refilling,
+            knows_receiver: self.knows_receiver,
         }
     }
 
@@ -591,8 +596,18 @@ impl SiteHeartbeat {
         // There are no slots above 15, so truncation loses nothing.
         let reaches = greeting.hears as u16;
         let catalog = greeting.catalog.map(|own| CatalogDigests { own, pulled: greeting.pulled });
-        let wire::Greeting { site, run, up_ms, .. } = greeting;
-        Ok(Self { site, slot, unix_ms, reaches, run, up_ms, catalog })
+        let wire::Greeting { site, run, up_ms, refilling, knows_receiver, .. } = greeting;
+        Ok(Self {
+            site,
+            slot,
+            unix_ms,
+            reaches,
+            run,
+            up_ms,
+            catalog,
+            is_refilling: refilling,
+            knows_receiver,
+        })
     }
 }
 

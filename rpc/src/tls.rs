@@ -6,6 +6,7 @@
 //! - The dialling side names the node or site that it expects, and refuses any other regardless of address.
 //! - A peer's identity comes from its certificate, never from its messages.
 //! - A replacement certificate is validated first, and applies to new connections.
+//! - A copy of a site neither dials nor accepts another site.
 //! - Revocation also applies to established connections ([`crate::revocation`]).
 //!
 //! The protocol version is negotiated with ALPN, so an incompatible node is refused before any of its data is
@@ -13,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -74,6 +75,8 @@ pub enum TlsError {
     Revoked(PeerIdentity),
     #[error("the node does not have the CA that the token names")]
     OtherCa,
+    #[error("this site is a copy, and reaches no other until `roost site claim --yes` makes it live")]
+    Copy,
     #[error("TLS cannot be set up: {0}")]
     Setup(String),
 }
@@ -106,6 +109,7 @@ pub struct NodeTls {
     current: Arc<Mutex<Arc<NodeTlsState>>>,
     /// The number of times that `current` has been replaced.
     replaced: Arc<AtomicU64>,
+    is_copy: Arc<AtomicBool>,
 }
 
 /// A node's certificate, key and trust settings.
@@ -138,7 +142,26 @@ impl NodeTls {
             return Err(TlsError::WrongIdentity { found, expected: identity });
         }
         let current = NodeTlsState::new(chain, key, trust)?;
-        Ok(Self { identity, current: Arc::new(Mutex::new(Arc::new(current))), replaced: Arc::default() })
+        Ok(Self {
+            identity,
+            current: Arc::new(Mutex::new(Arc::new(current))),
+            replaced: Arc::default(),
+            is_copy: Arc::default(),
+        })
+    }
+
+    /// Makes no connection with another site while the flag is set.
+    pub fn isolated_while(self, is_copy: Arc<AtomicBool>) -> Self {
+        Self { is_copy, ..self }
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.is_copy.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn check_may_reach(&self, site: &str) -> Result<(), TlsError> {
+        let is_refused = site != self.identity.home_site() && self.is_isolated();
+        if is_refused { Err(TlsError::Copy) } else { Ok(()) }
     }
 
     /// Adds the CA of another site.
@@ -254,6 +277,11 @@ impl NodeTls {
         wanted: ExpectedPeer,
         alpn: &[u8],
     ) -> Result<Handshaker<TlsConnector>, TlsError> {
+        self.check_may_reach(match &wanted {
+            ExpectedPeer::Node(node) | ExpectedPeer::Voter(node) => node.home_site(),
+            ExpectedPeer::AnyOf(site) | ExpectedPeer::Pinned { site, .. } => site,
+        })?;
+
         let watch = RevocationWatch::new(self);
         Ok(Handshaker { with: self.current().connector(wanted, alpn)?, watch })
     }

@@ -7,7 +7,9 @@ mod claim;
 mod client;
 mod reader;
 mod tree;
+mod unsent;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,14 +21,15 @@ use futures::StreamExt;
 use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 use object_store::path::Path as Key;
 use object_store::{ObjectStore, ObjectStoreExt};
+use site_claim::SiteClaim;
 use store::bucket::{Bucket, Upload};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
 use cache::{BLOCK_BYTES, BlockCache};
-pub use claim::Claim;
 use client::S3Client;
 pub use tree::ObjectTree;
+use unsent::UnsentObjects;
 
 /// The time for a request with its retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,8 +56,9 @@ pub struct Options {
     pub site: String,
     pub cache_directory: PathBuf,
     pub cache_bytes: u64,
-    /// A directory on the mail volume for the site's [`Claim`].
-    pub claim_directory: PathBuf,
+    pub site_claim: Arc<SiteClaim>,
+    /// A directory on the mail volume, for the objects that a copy of the site makes.
+    pub unsent_directory: PathBuf,
 }
 
 /// The bucket of a site.
@@ -63,7 +67,8 @@ pub struct SiteBucket {
     prefix: String,
     cache: BlockCache,
     fs: Arc<dyn Fs>,
-    claim_directory: PathBuf,
+    site_claim: Arc<SiteClaim>,
+    unsent_directory: PathBuf,
     /// Whether this process has had its chance to take a free claim.
     is_claim_known: AtomicBool,
 }
@@ -93,7 +98,8 @@ impl SiteBucket {
             prefix,
             cache,
             fs,
-            claim_directory: options.claim_directory,
+            site_claim: options.site_claim,
+            unsent_directory: options.unsent_directory,
             is_claim_known: AtomicBool::new(false),
         }))
     }
@@ -103,8 +109,12 @@ impl SiteBucket {
         self.connection.is_failing.load(Ordering::Relaxed)
     }
 
-    /// Writes and deletes a small object. Blocking.
+    /// Writes and deletes a small object, unless the site is a copy. Blocking.
     pub fn test_write(&self, node: u8) -> Result<()> {
+        if self.site_claim.is_copy() {
+            return Ok(());
+        }
+
         let key: Key = format!("{}/{HEALTH}/node-{node}", self.prefix).into();
         self.connection.upload(&key, Bytes::from_static(b"A test write.\n"))?()?;
 
@@ -115,7 +125,12 @@ impl SiteBucket {
     }
 
     pub fn of_account(self: &Arc<Self>, account: impl std::fmt::Display) -> Arc<dyn Bucket> {
-        Arc::new(AccountBucket { site: Arc::clone(self), prefix: format!("{}/{account}", self.prefix) })
+        let unsent = self.unsent(&account.to_string());
+        Arc::new(AccountBucket {
+            site: Arc::clone(self),
+            prefix: format!("{}/{account}", self.prefix),
+            unsent,
+        })
     }
 }
 
@@ -231,6 +246,7 @@ fn unavailable(operation: &'static str, path: &Path, why: &str) -> Error {
 struct AccountBucket {
     site: Arc<SiteBucket>,
     prefix: String,
+    unsent: UnsentObjects,
 }
 
 impl AccountBucket {
@@ -241,6 +257,10 @@ impl AccountBucket {
 
 impl Bucket for AccountBucket {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<Upload> {
+        if self.site.site_claim.is_copy() {
+            self.unsent.put(name, &bytes)?;
+            return Ok(Box::new(|| Ok(())));
+        }
         self.site.prepare_upload()?;
 
         let key = self.key(name);
@@ -258,12 +278,18 @@ impl Bucket for AccountBucket {
     }
 
     fn open(&self, name: &str, use_cache: bool) -> Result<Box<dyn File>> {
-        reader::open(Arc::clone(&self.site), self.key(name), use_cache)
+        if let Some(file) = self.unsent.open(name)? {
+            return Ok(file);
+        }
+        match reader::open(Arc::clone(&self.site), self.key(name), use_cache) {
+            Err(error) if error.is_not_found() => self.unsent.open_fresh(name)?.ok_or(error),
+            opened => opened,
+        }
     }
 
     fn list(&self) -> Result<Vec<(String, u64)>> {
         let prefix = self.key("");
-        let mut all = Vec::new();
+        let mut all = BTreeMap::from_iter(self.unsent.list()?);
         let mut pages = self.site.connection.store.list(Some(&prefix)).chunks(PAGE_KEYS).boxed();
         loop {
             let next = async move {
@@ -271,7 +297,7 @@ impl Bucket for AccountBucket {
             };
             let (page, rest) = self.site.connection.start("list", &prefix, TIMEOUT, next)?()?;
             if page.is_empty() {
-                return Ok(all);
+                return Ok(all.into_iter().collect());
             }
 
             all.extend(
@@ -282,7 +308,11 @@ impl Bucket for AccountBucket {
     }
 
     fn delete(&self, names: &[String]) -> Result<()> {
-        if names.is_empty() {
+        let mut were_unsent = true;
+        for name in names {
+            were_unsent &= self.unsent.remove(name)?;
+        }
+        if names.is_empty() || (were_unsent && self.site.site_claim.is_copy()) {
             return Ok(());
         }
         self.site.check_may_delete()?;

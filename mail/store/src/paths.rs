@@ -269,8 +269,8 @@ pub fn deleted(root: &Path) -> PathBuf {
     root.join(".roost").join("deleted")
 }
 
-pub fn bucket_claim(root: &Path) -> PathBuf {
-    root.join(".roost").join("bucket")
+pub fn unsent_objects(root: &Path) -> PathBuf {
+    root.join(".roost").join("unsent-objects")
 }
 
 pub fn claims(root: &Path) -> PathBuf {

@@ -6,7 +6,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Setting up", &["demo", "init", "invite", "join", "doctor", "config", "serve"]),
     ("Watching a site", &["check", "top", "who", "activity", "stats"]),
-    ("Nodes, sites and volumes", &["cluster", "replication", "volume", "objects"]),
+    ("Nodes, sites and volumes", &["cluster", "replication", "volume", "site", "objects"]),
     (
         "Users and accounts",
         &["pw", "password", "auth", "kick", "account", "domain", "quota", "sieve", "acl", "dict"],
@@ -45,6 +45,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Move all accounts off a node before you work on it", "cluster drain a2"),
     ("Show how far the other sites are behind", "replication status"),
     ("At the standby b, check whether it can take over", "replication promote b --dry-run"),
+    ("Go live after a move to new disks, or a restore", "site claim --yes"),
     ("Give a phone a password of its own", "password add ada@example.org phone --services imap,smtp"),
     ("Try a login; it asks for the password", "auth test ada@example.org"),
     ("End a user's sessions at all nodes", "kick ada@example.org"),

@@ -198,9 +198,12 @@ pub(crate) enum Command {
     /// Rename or delete all accounts of a domain
     #[command(subcommand)]
     Domain(commands::domain::DomainCommand),
-    /// Give this site the right to delete its objects in S3
+    /// Make a moved or restored site the live one
     #[command(subcommand)]
-    Objects(commands::objects::ObjectsCommand),
+    Site(commands::site::SiteCommand),
+    /// Another name for `roost site`
+    #[command(subcommand)]
+    Objects(commands::site::SiteCommand),
     /// Build the full-text index, or rebuild an account's indexes
     #[command(subcommand)]
     Index(commands::index::IndexCommand),
@@ -369,6 +372,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Journal(_)
         | Command::Account(_)
         | Command::Domain(_)
+        | Command::Site(_)
         | Command::Objects(_)
         | Command::Index(_)
         | Command::Stats(_)
@@ -434,7 +438,8 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         }
         Command::Account(command) => commands::account::run(context, command).await,
         Command::Domain(command) => commands::domain::run(context, command).await,
-        Command::Objects(command) => commands::objects::run(context, command).await,
+        Command::Site(command) => commands::site::run(context, command).await,
+        Command::Objects(command) => commands::site::run_for_objects(context, command).await,
         Command::Index(command) => commands::index::run(context, &command).await,
         Command::Check(args) => commands::check::run(context, &args).await,
         Command::Stats(_) => commands::stats::run(context).await,

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::cluster_log::LogCluster;
 use super::reconfigure::follow_settings::FollowSettings;
-use super::{NodeContext, follow_roster, options};
+use super::{NodeContext, follow_roster, keep_claim, options};
 use crate::accounts::Registry;
 use crate::accounts::homes::caches::PruneCaches;
 use crate::admin::backup::schedule::BackupSchedule;
@@ -39,6 +39,7 @@ pub(super) fn start(node: &Arc<NodeContext>, stopping: &watch::Receiver<bool>) {
     let NodeContext { config, jobs, locking, services, .. } = &**node;
 
     services.lifecycle.start_jobs(jobs, locking);
+    keep_claim::start_jobs(node);
     node.replicator.start(node.clone(), jobs);
     if services.standby.is_configured() {
         jobs.start(WatchPromotion::new(node.clone()));

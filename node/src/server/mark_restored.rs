@@ -6,7 +6,7 @@ use nfs_compat::DiskFs;
 use nfs_compat::lock::LockMode;
 
 use crate::server::privileges;
-use crate::volume::restored::RestoredTree;
+use crate::volume::restored::{RestoreCause, RestoredTree};
 use crate::volume::{self, claim};
 
 const RUNNING: &str = "a node of this site is running: run the command there, or stop all nodes";
@@ -27,5 +27,5 @@ pub(crate) fn run(config: &Config) -> Result<()> {
 
     let _tree_lock = claim::lock(root, LockMode::Exclusive).context(RUNNING)?;
     ensure!(claim::read(&fs, root)?.is_none() || claim::is_silent(&fs, root)?, RUNNING);
-    Ok(RestoredTree::mark(&fs, root)?)
+    Ok(RestoredTree::mark(&fs, root, RestoreCause::Declared)?)
 }

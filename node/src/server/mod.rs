@@ -12,6 +12,7 @@ pub(crate) mod admission;
 mod background;
 mod cluster_log;
 mod control;
+mod copy_check;
 pub mod databases;
 mod deliver_socket;
 pub mod edge_service;
@@ -19,6 +20,7 @@ mod enrolment;
 pub mod follow_roster;
 pub mod http;
 pub(crate) mod join_site;
+mod keep_claim;
 pub(crate) mod mark_restored;
 pub mod options;
 pub mod peer_listener;
@@ -55,6 +57,7 @@ use replication::receive::ChangeReceiver;
 use replication::replicator::Replicator;
 use replication::standby::Standby;
 use rpc::tls::NodeTls;
+use site_claim::SiteClaim;
 use store::dovecot::StoreKind;
 use store::spool::Spool;
 use tokio::signal::unix::Signal;
@@ -266,7 +269,8 @@ impl Node {
         let config = roster.config();
         let settings = follow_settings::at_start(file, &roster, &disk)?;
         preflight::before_first_vote(&config, &keys)?;
-        let node_tls = peer_listener::tls(&config, &*disk, &keys)?;
+        let site_claim = SiteClaim::new(Arc::clone(&disk), &config.mail.root);
+        let node_tls = peer_listener::tls(&config, &*disk, &keys)?.isolated_while(site_claim.copy_flag());
         roster.current().unwrap_or_default().trust_peers(&config, &node_tls)?;
         let certificates = options::tls(&config, &options::node_name(&config));
         let (acceptor, certificates) =
@@ -300,7 +304,8 @@ impl Node {
             control,
         };
         let (locking, claim) = joining.join(ownership.site(&node_tls, &config, &handlers)).await?;
-        let marks = MarkWriter::new(Arc::clone(&disk), &config, locking.clone());
+        let copies = copy_check::run(&joining, &site_claim, peer_address).await?;
+        let marks = MarkWriter::new(Arc::clone(&disk), &config, locking.clone(), copies);
         marks.write();
         replicator.load_refill_state()?;
 
@@ -311,7 +316,7 @@ impl Node {
         time::trusted::resume(&*fs, &config.node.state_dir);
         let pool = Arc::new(Pool::start("account", workers(&config))?);
         let configured = Configured { config, config_file, roster, settings, keys, mount_stats };
-        let site = JoinedSite { locking, node_tls, replicator, router, balances };
+        let site = JoinedSite { locking, node_tls, claim: site_claim, replicator, router, balances };
         let monitoring = Monitoring::new(tokens, certificates);
         let running = Arc::new(assemble(configured, site, metrics, fs, monitoring, jobs, &pool)?);
         crate::server::share_volume::prepare(&running).await?;
@@ -374,6 +379,7 @@ struct ServiceParts {
     dicts: Dicts,
     filter: Filter,
     router: Router,
+    claim: Arc<SiteClaim>,
 }
 
 impl ServiceParts {
@@ -384,12 +390,12 @@ impl ServiceParts {
         keys: &Arc<KeyFiles>,
         pool: &Arc<Pool>,
     ) -> Result<Services> {
-        let Self { shared, spool, dicts, filter, router } = self;
+        let Self { shared, spool, dicts, filter, router, claim } = self;
         let registry = Registry::new(shared, Arc::clone(pool));
         let shared = registry.context();
         let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
         let sessions = Arc::<SessionTable>::default();
-        let backups = options::backup::backups(config, keys, spool.encoding())?;
+        let backups = options::backup::backups(config, keys, spool.encoding(), claim)?;
         let relay = options::sending::relay_of_clients(config, keys).map_err(Misconfigured::of)?;
         let quotas = Arc::new(RwLock::new(options::quotas(config).map_err(Misconfigured::of)?));
 
@@ -450,6 +456,7 @@ struct Configured {
 struct JoinedSite {
     locking: Locking,
     node_tls: NodeTls,
+    claim: Arc<SiteClaim>,
     replicator: Arc<Replicator>,
     router: Router,
     balances: bool,
@@ -465,16 +472,17 @@ fn assemble(
     pool: &Arc<Pool>,
 ) -> Result<NodeContext> {
     let Configured { config, config_file, roster, settings, keys, mount_stats } = configured;
-    let JoinedSite { locking, node_tls, replicator, router, balances } = site;
+    let JoinedSite { locking, node_tls, claim, replicator, router, balances } = site;
 
     // A rehearsal's mounts are overlays, which say nothing about the volumes.
     let mounts = if rehearsal::has_begun() { MountTable::default() } else { MountTable::open() };
-    let volumes = SiteVolumes::open(&config, Arc::clone(&fs), mounts, options::limits(&config))?;
+    let volumes =
+        SiteVolumes::open(&config, Arc::clone(&fs), mounts, options::limits(&config), Arc::clone(&claim))?;
     let fs: Arc<dyn Fs> = Arc::new(GuardedFs { fs, volumes: Arc::clone(&volumes) });
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&volumes))?);
     let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory, &jobs)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
-    let storage = options::storage::site_storage(&config, &keys)?;
+    let storage = options::storage::site_storage(&config, &keys, Arc::clone(&claim))?;
     let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
     let threads = Arc::new(IoPool::start(Arc::clone(&volumes.root), workers(&config))?);
     let prober = VolumeProber::new(Arc::clone(&volumes), &config.node, Arc::clone(&spool), mount_stats)?;
@@ -520,7 +528,7 @@ fn assemble(
     let volume = (fs.clone(), spool.clone(), threads.clone());
     let filter =
         delivery_filter(&config, &keys, volume, &dicts, programs(config.sieve.program_timeout), hooks)?;
-    let parts = ServiceParts { shared, spool, dicts, filter, router };
+    let parts = ServiceParts { shared, spool, dicts, filter, router, claim: Arc::clone(&claim) };
     let services = parts.into_services(&config, &config_file, &keys, pool)?;
 
     Ok(NodeContext {
@@ -538,6 +546,7 @@ fn assemble(
         node_tls,
         keys,
         fs,
+        claim,
         volumes,
         prober,
         replicator,

@@ -144,7 +144,8 @@ impl PreflightReport {
             self.warnings.push(options::storage::UNREADABLE.to_owned());
         }
         self.record_error("", encoding.map(drop));
-        self.record_error("", options::storage::bucket(config, keys).map(drop));
+        let claim = site_claim::SiteClaim::new(std::sync::Arc::new(DiskFs::new()), &config.mail.root);
+        self.record_error("", options::storage::bucket(config, keys, claim).map(drop));
         self.record_error("", options::backup::destination(config, keys).map(drop));
 
         for dict in config.dict.iter() {

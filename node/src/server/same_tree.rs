@@ -125,6 +125,14 @@ impl TreeCheck {
             .map_err(|node| TreeRefused::OtherTree { root: self.root.clone(), node }.into())
     }
 
+    /// Whether a node with this one's id answers at `address`, and has another tree.
+    pub(super) async fn is_other_at(&self, config: &Config, tls: &NodeTls, address: &str) -> bool {
+        let Ok(marker) = self.leave_marker() else { return false };
+        let id = config.node.id;
+        let channels = Channels::new(tls.clone(), &config.cluster.site, [(id, address.to_owned())]);
+        ask(&channels, id, marker.number).await.is_some_and(|(_, sighting)| sighting.view == TreeView::Other)
+    }
+
     async fn has_marker(&self, marker: u64) -> Option<bool> {
         let permit = Arc::clone(&self.lookups).try_acquire_owned().ok()?;
         let fs = Arc::clone(&self.fs);

@@ -85,6 +85,7 @@ impl Replicator {
 
     /// Takes note of a reply on the connection that is in use. Call it before the peer is marked as up.
     pub(crate) fn on_heartbeat_reply(&self, peer: &PeerSite, reply: &SiteHeartbeat) {
+        self.note_refill_state(peer, reply);
         let is_back = !*peer.up.borrow();
         let mut state = peer.exchange.state.lock();
         let is_new_process = std::mem::replace(&mut state.run, reply.run) != reply.run;
@@ -110,6 +111,7 @@ impl Replicator {
 
     /// Takes note of a heartbeat that a node of the peer has sent.
     pub(crate) fn on_heartbeat_call(&self, peer: &PeerSite, call: &SiteHeartbeat) {
+        self.note_refill_state(peer, call);
         let now_ms = self.now_ms();
         let mut state = peer.exchange.state.lock();
         state.releases.observe(call.catalog, now_ms);

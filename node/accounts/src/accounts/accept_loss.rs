@@ -3,12 +3,14 @@
 //!
 //! Invariants:
 //! - No loss is accepted for an account that opens normally.
-//! - A restored account that is closed skips its UIDs before it takes in any mail.
+//! - A restored or copied account that is closed skips its UIDs before it takes in any mail.
 //! - A loss is not accepted while this host may still have a stale view of the volume.
 
 use std::time::Duration;
 
-use account::owner::recovery::accept_loss::{LossReport, open_after_restore};
+use account::owner::recovery::accept_loss::{
+    LossReport, goes_beyond_witness, open_after_copy, open_after_restore,
+};
 use account::{OpenError, Owner, Setup};
 use model::Uid;
 use tokio::sync::oneshot;
@@ -16,7 +18,7 @@ use tokio::sync::oneshot;
 use super::{Account, now};
 use crate::accounts::error::AccountError;
 use crate::time;
-use crate::volume::restored::RestoredTree;
+use crate::volume::restored::RestoreCause;
 
 /// The operation that the operator requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,15 +135,38 @@ impl Account {
         Ok(owner)
     }
 
-    /// The tree's mark, if the account has not been opened since the stopped site was restored. Blocking.
-    pub(super) fn pending_restore(&self) -> Result<Option<&RestoredTree>, AccountError> {
-        match &self.shared.restored {
-            Some(tree) if tree.is_pending(&*self.shared.fs, self.id)? => Ok(Some(tree)),
-            Some(_) | None => Ok(None),
+    /// Opens the account for the first time since the tree was marked. Only the operator's word accepts a known loss.
+    pub(super) fn open_after(&self, causes: &[RestoreCause]) -> Result<Box<Owner>, AccountError> {
+        let is_copied = causes.contains(&RestoreCause::CopiedTree);
+        if is_copied {
+            self.rollback_check.known.note_copy(self.shared.restored.copied_unix_ms);
         }
+        if causes.contains(&RestoreCause::Declared) {
+            return self.open_restored();
+        }
+
+        // A recovery would renumber the messages that a peer sends back.
+        let is_alone = !self.shared.replicator.replicates(&self.names());
+        let setup = self.setup()?;
+        if !setup.home.has_journal(&*self.fs)? {
+            if is_copied && is_alone {
+                return self.open_unused();
+            }
+        } else if ((is_copied && is_alone) || goes_beyond_witness(&setup)?)
+            && LossReport::assess(&setup)?.is_none()
+        {
+            return self.recover_with(|setup| open_after_copy(setup, now()));
+        }
+
+        if is_copied {
+            self.discard_virtual_maps()?;
+        }
+        let owner = self.open_intact()?;
+        self.finish_restore().inspect_err(|_| self.mark_closed())?;
+        Ok(owner)
     }
 
-    pub(super) fn open_restored(&self) -> Result<Box<Owner>, AccountError> {
+    fn open_restored(&self) -> Result<Box<Owner>, AccountError> {
         // A home that the restored catalog lists may be on a volume that is not mounted.
         let is_listed = self.shared.directory.catalog.read().entry(&self.key).stored().is_some();
         if is_listed && self.is_home_removed()? {
@@ -193,9 +218,6 @@ impl Account {
     }
 
     fn finish_restore(&self) -> Result<(), AccountError> {
-        if let Some(tree) = self.pending_restore()? {
-            tree.finish(&*self.shared.fs, self.id)?;
-        }
-        Ok(())
+        Ok(self.shared.restored.finish(&*self.shared.fs, self.id)?)
     }
 }

@@ -100,7 +100,7 @@ pub struct RegistryContext {
     pub standby: Arc<Standby>,
     pub node: u8,
     pub volume: Volume,
-    pub restored: Option<RestoredTree>,
+    pub restored: RestoredTree,
     pub witness: Arc<dyn Witness>,
     pub epochs: Arc<dyn EpochSource>,
     pub limits: Limits,
@@ -454,10 +454,8 @@ impl Account {
     }
 
     fn open_owner(&self) -> Result<Option<Box<Owner>>, AccountError> {
-        match self.pending_restore()? {
-            Some(_) => self.open_restored().map(Some),
-            None => self.open_intact().map(Some),
-        }
+        let causes = self.shared.restored.pending(&*self.shared.fs, self.id)?;
+        if causes.is_empty() { self.open_intact() } else { self.open_after(&causes) }.map(Some)
     }
 
     fn open_intact(&self) -> Result<Box<Owner>, AccountError> {

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - On a volume with homes that does not show its marker, nothing is created, and nothing is reported as missing.
+//! - A copy of the site makes no call to a volume of the live site.
 //! - A lookup, or a job that can be abandoned, makes no call to a volume that hangs. Any other job waits for it.
 //! - A refusal has an error number, so that nobody takes it for damage to a file.
 
@@ -39,6 +40,9 @@ impl GuardedFs {
     fn guard<T>(&self, path: &Path, effect: Effect, call: impl FnOnce() -> Result<T>) -> Result<T> {
         let Some(volume) = self.volumes.further_containing(path) else { return call() };
         let _slot = admit(&volume)?;
+        if volume.is_kept_from_copy()? {
+            return Err(absent(&volume));
+        }
         if effect == Effect::Creates || !volume.presence().is_some_and(is_there) {
             require_present(&volume)?;
         }
@@ -76,7 +80,11 @@ fn require_present(volume: &MailVolume) -> Result<()> {
     if volume.role == VolumeRole::Alternative || is_there(volume.confirm()?) {
         return Ok(());
     }
-    Err(Error::new("find this site's volume at", &volume.path, Errno::ENOMEDIUM.into()))
+    Err(absent(volume))
+}
+
+fn absent(volume: &MailVolume) -> Error {
+    Error::new("find this site's volume at", &volume.path, Errno::ENOMEDIUM.into())
 }
 
 macro_rules! guarded {

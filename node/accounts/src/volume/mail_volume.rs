@@ -14,6 +14,8 @@ use nfs_compat::probe::{Finding, Severity, check_mount};
 use nfs_compat::{Error, Fs, Identity, Result};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use site_claim::SiteClaim;
+use site_claim::seal::{self, Seal};
 use store::format::dbox::altmove::{VolumeMark, volume_mark};
 use store::volume_io::NotRun;
 use tokio::sync::watch;
@@ -87,6 +89,7 @@ pub(super) struct VolumeContext {
     pub(super) mounts: MountTable,
     pub(super) limits: Limits,
     pub(super) site: String,
+    pub(super) claim: Arc<SiteClaim>,
     /// The markers are the node's, also if a user's file call causes the check.
     pub(super) identity: Identity,
     /// Starts the prober's next cycle early.
@@ -112,6 +115,8 @@ struct Found {
     unsafe_option: Option<Finding>,
     behaviour: Behaviour,
     listing: Listing,
+    /// True if this node has seen an intact seal since the mounts last changed.
+    is_sealed: bool,
 }
 
 /// The result of trying the calls that mail depends on.
@@ -200,7 +205,15 @@ impl MailVolume {
     /// Reads the marker and the mount options. Blocking.
     pub fn check(&self) -> Result<Presence> {
         let mounts = self.context.mounts.current();
-        let find = || if self.role == VolumeRole::Homes { self.identify() } else { self.inspect() };
+        let find = || {
+            if self.belongs_to_original()? {
+                Ok(Presence::Foreign)
+            } else if self.role == VolumeRole::Homes {
+                self.identify()
+            } else {
+                self.inspect()
+            }
+        };
         let presence = self.context.identity.instead_of_user(&self.path, find)?;
 
         // The node does not start on a root that is unsafe.
@@ -210,6 +223,7 @@ impl MailVolume {
         let mut found = self.found.lock();
         let has_changed = found.presence.replace(presence) != Some(presence);
         found.unsafe_option = unsafe_option;
+        found.is_sealed &= found.mounts.as_ref().is_some_and(|then| Arc::ptr_eq(then, &mounts));
         found.mounts = Some(mounts);
         drop(found);
 
@@ -220,6 +234,31 @@ impl MailVolume {
             }
         }
         Ok(presence)
+    }
+
+    /// Whether this site is a copy, and the volume was not copied with it. Only a live site seals its volumes.
+    fn belongs_to_original(&self) -> Result<bool> {
+        let is_suspect = self.role != VolumeRole::Root && self.context.claim.is_copy();
+        Ok(is_suspect && seal::inspect(&self.path.join(self.own_directory()))? == Seal::Intact)
+    }
+
+    /// Whether the volume is refused, and this site is a copy. Makes no file call in a live site.
+    pub(super) fn is_kept_from_copy(&self) -> Result<bool> {
+        Ok(self.context.claim.is_copy() && self.confirm()? == Presence::Foreign)
+    }
+
+    /// Keeps the copies of this site off the volume. Only for one with a marker. Blocking.
+    pub(super) fn seal(&self) -> Result<()> {
+        if self.role == VolumeRole::Root || self.context.claim.is_copy() || self.found.lock().is_sealed {
+            return Ok(());
+        }
+
+        let directory = self.path.join(self.own_directory());
+        if seal::inspect(&directory)? != Seal::Intact {
+            seal::renew(&*self.context.fs, &directory)?;
+        }
+        self.found.lock().is_sealed = true;
+        Ok(())
     }
 
     /// Reads the marker, and changes nothing. Blocking.
@@ -291,6 +330,9 @@ impl MailVolume {
         let (state, what) = match found.presence? {
             Presence::Absent => {
                 (VolumeState::Unmounted, "is not mounted, or another one is in its place".to_owned())
+            }
+            Presence::Foreign if self.context.claim.is_copy() => {
+                (VolumeState::Foreign, "belongs to another site, or to another copy of this one".to_owned())
             }
             Presence::Foreign => (VolumeState::Foreign, "belongs to another site".to_owned()),
             Presence::Marked | Presence::Unmarked => (

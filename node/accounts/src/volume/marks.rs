@@ -17,6 +17,7 @@ use nfs_compat::{Fs, publish};
 use parking_lot::Mutex;
 
 use super::claim::{EXIT_CODE, RENEW_EVERY};
+use super::copies::CopyCheck;
 
 const BYTES_MAX: u64 = 4096;
 
@@ -47,20 +48,26 @@ pub fn read_all(fs: &dyn Fs, root: &Path) -> nfs_compat::Result<Vec<MarkRecord>>
     Ok(records)
 }
 
-/// Writes the file of this node.
+/// Writes the file of this node, and renews the seals with it.
 pub struct MarkWriter {
     fs: Arc<dyn Fs>,
     root: PathBuf,
     node: u8,
     locking: Locking,
+    copies: Option<CopyCheck>,
     /// The applied log index of each Raft group when the file was last written. Locked during a write.
     written_at: Mutex<Vec<Option<u64>>>,
 }
 
 impl MarkWriter {
-    pub fn new(fs: Arc<dyn Fs>, config: &config::Config, locking: Locking) -> Arc<Self> {
+    pub fn new(
+        fs: Arc<dyn Fs>,
+        config: &config::Config,
+        locking: Locking,
+        copies: Option<CopyCheck>,
+    ) -> Arc<Self> {
         let root = config.mail.root.clone();
-        Arc::new(Self { fs, root, node: config.node.id, locking, written_at: Mutex::default() })
+        Arc::new(Self { fs, root, node: config.node.id, locking, copies, written_at: Mutex::default() })
     }
 
     /// Makes all copies of this node's state so far useless. Mail stays readable on a volume that refuses it. Blocking.
@@ -90,7 +97,8 @@ impl MarkWriter {
         }
 
         let record = serde_json::to_vec(&self.locking.voter().new_mark_record()?)?;
-        Ok(publish(&*self.fs, &directory, &self.node.to_string(), &record)?)
+        publish(&*self.fs, &directory, &self.node.to_string(), &record)?;
+        Ok(self.copies.as_ref().map_or(Ok(()), CopyCheck::renew_seals)?)
     }
 
     fn is_behind(&self) -> nfs_compat::Result<bool> {

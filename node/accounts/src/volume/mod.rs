@@ -9,6 +9,7 @@ pub mod account_volumes;
 mod ballast;
 pub mod claim;
 mod closer;
+pub mod copies;
 pub mod guarded_fs;
 pub mod io_pool;
 pub mod mail_volume;

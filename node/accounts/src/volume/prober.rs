@@ -170,6 +170,7 @@ impl VolumeProber {
         {
             Ballast::new(&directory, context.limits.clone()).maintain(fs, space);
         }
+        volume.seal()?;
 
         if volume.role == VolumeRole::Root {
             // Dropping the message removes its file.

@@ -15,6 +15,7 @@ use nfs_compat::mount_table::{MountTable, Mounts};
 use nfs_compat::probe::remove_all;
 use nfs_compat::{Error, Fs, Identity, Result};
 use parking_lot::RwLock;
+use site_claim::SiteClaim;
 use tokio::sync::watch;
 
 use super::mail_volume::{Listing, MailVolume, VolumeContext, VolumeRole};
@@ -36,7 +37,13 @@ pub struct SiteVolumes {
 
 impl SiteVolumes {
     /// Reads the site's list, and touches no volume but the root. Blocking.
-    pub fn open(config: &Config, fs: Arc<dyn Fs>, mounts: MountTable, limits: Limits) -> Result<Arc<Self>> {
+    pub fn open(
+        config: &Config,
+        fs: Arc<dyn Fs>,
+        mounts: MountTable,
+        limits: Limits,
+        claim: Arc<SiteClaim>,
+    ) -> Result<Arc<Self>> {
         let list = VolumeList::new(Arc::clone(&fs), &config.mail.root);
         let mut root_paths = HashSet::from([list.root().to_owned(), config.node.state_dir.clone()]);
         root_paths.extend(mounts.current().containing(list.root()).map(|mount| mount.point.clone()));
@@ -48,6 +55,7 @@ impl SiteVolumes {
             mounts,
             limits,
             site,
+            claim,
             identity: Identity::of_process(),
             probe_now: watch::Sender::default(),
         });
@@ -67,7 +75,9 @@ impl SiteVolumes {
 
     /// For a command that runs without a node. Blocking.
     pub fn on_disk(config: &Config) -> Result<Arc<Self>> {
-        Self::open(config, Arc::new(nfs_compat::DiskFs::new()), MountTable::open(), Limits::default())
+        let fs: Arc<dyn Fs> = Arc::new(nfs_compat::DiskFs::new());
+        let claim = SiteClaim::new(Arc::clone(&fs), &config.mail.root);
+        Self::open(config, fs, MountTable::open(), Limits::default(), claim)
     }
 
     pub fn list(&self) -> &VolumeList {

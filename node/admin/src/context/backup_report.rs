@@ -14,7 +14,7 @@ impl NodeContext {
     /// Also updates the metrics.
     pub(super) async fn backup_findings(&self, wait: Duration) -> Vec<HealthFinding> {
         let every = self.config.backup.every.filter(|_| self.services.has_had_accounts());
-        if self.config.backup.to.is_none() {
+        if self.config.backup.to.is_none() || self.claim.is_copy() {
             return Vec::new();
         }
 

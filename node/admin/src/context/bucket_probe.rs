@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use objects::{Claim, SiteBucket};
+use objects::SiteBucket;
 use parking_lot::Mutex;
+use site_claim::Claim;
 
-use super::verdict::{HealthFinding, HealthLevel};
 use crate::time;
 
 /// A success counts for this long, unless another request fails.
@@ -19,36 +19,9 @@ pub(super) enum BucketState {
     #[default]
     Unknown,
     WrittenAt(Instant),
-    /// It accepts writes, but another copy of the site has the claim.
-    Foreign {
-        renewed_unix_s: i64,
-    },
-    /// It accepts writes, but has objects that nobody has claimed.
-    Unclaimed,
+    /// It accepts writes, but the claim is foreign or missing.
+    Unclaimed(Claim),
     Failed(String),
-}
-
-impl BucketState {
-    /// Says why this site deletes no object, if it lacks the claim.
-    pub(super) fn claim_finding(&self) -> Option<HealthFinding> {
-        match self {
-            Self::Foreign { renewed_unix_s } => {
-                let renewed = time::format::text(*renewed_unix_s);
-                Some(HealthFinding::new(
-                    HealthLevel::Degraded,
-                    format!("another copy of this site has claimed its objects, last at {renewed} UTC, so none is deleted here"),
-                    "If that copy is gone, as after a restore or a reset, run `roost objects claim --yes`. A test copy needs a \
-                     bucket of its own.",
-                ))
-            }
-            Self::Unclaimed => Some(HealthFinding::new(
-                HealthLevel::Degraded,
-                "the site's objects have no claim, and may belong to another copy of this site, so none is deleted here".to_owned(),
-                "If this is the live site, run `roost objects claim --yes`. A test copy needs a bucket of its own.",
-            )),
-            Self::NotConfigured | Self::Unknown | Self::WrittenAt(_) | Self::Failed(_) => None,
-        }
-    }
 }
 
 #[derive(Default)]
@@ -97,9 +70,8 @@ fn test_write(site: &SiteBucket, node: u8) -> BucketState {
         return BucketState::Failed(error.to_string());
     }
     match site.claim() {
-        Ok(Claim::Foreign { renewed_unix_s }) => BucketState::Foreign { renewed_unix_s },
-        Ok(Claim::Missing) => BucketState::Unclaimed,
+        Ok(claim @ (Claim::Foreign | Claim::Missing)) => BucketState::Unclaimed(claim),
         // The renewal of the claim logs its failures.
-        Ok(Claim::Own) | Err(_) => BucketState::WrittenAt(time::now()),
+        Ok(Claim::Own | Claim::Copy) | Err(_) => BucketState::WrittenAt(time::now()),
     }
 }

@@ -57,6 +57,11 @@ impl NodeContext {
             findings.push(HealthFinding::new(HealthLevel::Degraded, reason, RELOCATE));
         }
 
+        // A copy has no links, and the verdict says why.
+        if self.claim.is_copy() {
+            return Vec::new();
+        }
+
         let mut reports = Vec::new();
         for evidence in self.replicator.evidence() {
             let link = &evidence.link;

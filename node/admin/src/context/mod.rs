@@ -3,6 +3,7 @@
 
 mod backup_report;
 mod bucket_probe;
+mod claim_findings;
 pub mod contents;
 mod deferral_findings;
 pub mod fitness;
@@ -25,6 +26,7 @@ use locking::Locking;
 use nfs_compat::Fs;
 use replication::replicator::Replicator;
 use rpc::tls::NodeTls;
+use site_claim::SiteClaim;
 use thread_safe::ThreadSafe;
 
 use crate::frontend::key_files::KeyFiles;
@@ -59,6 +61,7 @@ pub struct NodeContext {
     pub node_tls: NodeTls,
     pub keys: Arc<KeyFiles>,
     pub fs: Arc<dyn Fs>,
+    pub claim: Arc<SiteClaim>,
     pub volumes: Arc<SiteVolumes>,
     pub prober: Arc<VolumeProber>,
     pub replicator: Arc<Replicator>,

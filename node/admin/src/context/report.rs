@@ -88,6 +88,8 @@ pub struct NodeReport {
     /// True while the node takes no accounts, because another is or was fitter.
     pub is_aside: bool,
     pub is_standby: bool,
+    /// True in a copy of a site, until `roost site claim`.
+    pub is_copy: bool,
     /// The node's clock.
     pub unix_s: Option<i64>,
     pub sessions: usize,
@@ -325,6 +327,7 @@ impl NodeContext {
             self.setup_findings(PROBE_WAIT),
             self.copy_findings(PROBE_WAIT),
         );
+        findings.extend(self.claim_findings(&bucket));
         findings.extend(self.volume_findings());
         findings.extend(self.reservation_findings());
         findings.extend(backups);
@@ -344,7 +347,6 @@ impl NodeContext {
                 ));
             }
         }
-        findings.extend(bucket.claim_finding());
         findings.extend(self.job_findings(failure.as_deref()));
         let can_store = failure.is_none() && is_volume_probed && bucket != BucketState::Unknown;
 
@@ -373,6 +375,7 @@ impl NodeContext {
             findings,
             is_aside: self.locking.has_zero_weight(),
             is_standby: self.services.standby.reason().is_some(),
+            is_copy: self.claim.is_copy(),
             unix_s: Some(now),
             sessions: self.services.sessions.list().len(),
             is_full: self.volumes.root.is_full(),

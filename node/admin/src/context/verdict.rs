@@ -9,6 +9,7 @@ use rpc::validity::Validity;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::claim_findings::CLAIM_IF_LIVE;
 use super::report::{LAG_S_MAX, LinkReport, NodeReport};
 use crate::frontend::edge_protocol::EdgeStatus;
 use crate::time::format;
@@ -85,13 +86,22 @@ impl SiteHealth {
         nodes.iter_mut().for_each(|node| node.contents.clear());
 
         let mut reasons = BTreeSet::new();
-        problems.sort_by_key(|problem| problem.status);
+        // A missing claim causes other problems, so its remedy comes first.
+        problems.sort_by_key(|problem| (problem.status, problem.next_step != CLAIM_IF_LIVE));
         problems.retain(|problem| reasons.insert(problem.reason.clone()));
 
+        let next_step = if nodes.iter().any(|node| node.is_copy) {
+            reason += ", in a copy of the site";
+            CLAIM_IF_LIVE
+        } else if voters(&nodes).count() == 2 {
+            NO_SPARE_VOTE
+        } else {
+            "Nothing to do."
+        };
         let verdict = problems.first().cloned().unwrap_or(HealthFinding {
             status: HealthLevel::Well,
             reason,
-            next_step: if voters(&nodes).count() == 2 { NO_SPARE_VOTE } else { "Nothing to do." }.to_owned(),
+            next_step: next_step.to_owned(),
         });
         Self { verdict, problems, nodes }
     }

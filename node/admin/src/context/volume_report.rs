@@ -95,6 +95,9 @@ impl NodeContext {
 
     fn finding_of(&self, volume: &MailVolume) -> Option<HealthFinding> {
         let VolumeTrouble { state, reason } = volume.trouble()?;
+        if state == VolumeState::Foreign && self.claim.is_copy() {
+            return None;
+        }
         let reason =
             if state == VolumeState::Full { reason } else { format!("on node {}, {reason}", self.name) };
         Some(HealthFinding::new(HealthLevel::Degraded, reason, &next_step_for(volume)))

@@ -229,7 +229,8 @@ fn report(config: &Config, file: &Path, restore_output: &[u8], as_json: bool) {
     }
 
     print_line(format_args!(
-        "{}{} is node 1 of site {site}. Start it, and add the other machines and sites with `roost invite`.",
+        "{}{} is node 1 of site {site}. Start it. Unless this is a rehearsal, then run `roost site claim --yes`, and add \
+         the other machines and sites with `roost invite`.",
         String::from_utf8_lossy(restore_output),
         file.display()
     ));

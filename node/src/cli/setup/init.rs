@@ -1,6 +1,7 @@
 //! `roost init` sets up the first node of a new site.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use clap::Args;
 use clap::builder::ArgPredicate;
@@ -8,6 +9,7 @@ use config::{Config, NodeRole};
 use nfs_compat::{DiskFs, Fs as _};
 use rpc::pki::{self, CertificateAndKey};
 use serde_json::json;
+use site_claim::SiteClaim;
 use toml::Table;
 
 use super::draft::{self, Draft};
@@ -137,7 +139,12 @@ pub(super) fn create(
     files.check_volume(&config.mail.root)?;
 
     match scripts {
-        Some(scripts) => files.write_settings(config, &ca.key, draft.split_off_site(scripts))?,
+        Some(scripts) => {
+            // The site whose backup this is may still be live.
+            let claim = SiteClaim::new(Arc::new(DiskFs::new()), &config.mail.root);
+            files.on_volume(|| Ok(claim.mark_as_copy()?))?;
+            files.write_settings(config, &ca.key, draft.split_off_site(scripts))?;
+        }
         None => {
             let mut users = config.auth.passdb.iter().filter_map(|passdb| passdb.path.as_ref());
             users.try_for_each(|users| files.make_passwd_file(users, &config.mail.root))?;

@@ -7,6 +7,7 @@ use backup::{Directory, FileTree, Repository, Reserve};
 use config::{BackupDestination, Config};
 use nfs_compat::{DiskFs, Fs as _, Space};
 use objects::ObjectTree;
+use site_claim::SiteClaim;
 use store::transform::Encoding;
 
 use crate::frontend::key_files::KeyFiles;
@@ -70,8 +71,13 @@ pub fn prepare_directory(config: &Config, run_as: Option<RunAs>) {
     }
 }
 
-pub(crate) fn backups(config: &Config, keys: &KeyFiles, encoding: &Encoding) -> Result<Backups> {
-    Ok(Backups::new(config, destination(config, keys).map_err(Misconfigured::of)?, encoding.clone())?)
+pub(crate) fn backups(
+    config: &Config,
+    keys: &KeyFiles,
+    encoding: &Encoding,
+    claim: Arc<SiteClaim>,
+) -> Result<Backups> {
+    Ok(Backups::new(config, destination(config, keys).map_err(Misconfigured::of)?, encoding.clone(), claim)?)
 }
 
 /// Opens the backups for reading, without a running node. An error is a [`backup::Error`], or else one of the

@@ -8,6 +8,7 @@ use config::{Compression, Config};
 use crypt::{EncryptedFs, HEADER_BYTES_MAX, Header, KeyError, MessageKey, PrivateKey, PublicKey};
 use nfs_compat::{DiskFs, Fs};
 use objects::SiteBucket;
+use site_claim::SiteClaim;
 use store::transform::{CompressionFormat, Encoding};
 
 use super::search::secret;
@@ -24,7 +25,7 @@ pub(crate) fn name_escape(config: &Config) -> store::format::maildir::NameEscape
     store::format::maildir::NameEscape(config.mail.name_escape.as_ref().and_then(|text| text.chars().next()))
 }
 
-pub(crate) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStorage> {
+pub(crate) fn site_storage(config: &Config, keys: &KeyFiles, claim: Arc<SiteClaim>) -> Result<SiteStorage> {
     let encoding = encoding(config, keys).map_err(Misconfigured::of)?;
     if !encoding.can_read_back() {
         tracing::error!("{UNREADABLE}");
@@ -32,7 +33,7 @@ pub(crate) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStora
     Ok(SiteStorage {
         cache_fs: cache_fs(&config.node.state_dir, &encoding)?,
         encoding,
-        bucket: bucket(config, keys).map_err(Misconfigured::of)?,
+        bucket: bucket(config, keys, claim).map_err(Misconfigured::of)?,
         adoption: config.mail.adopt,
         attachment_dir: config.mail.attachment_dir.clone(),
         attribute_file: config.mail.attribute_file.clone(),
@@ -84,14 +85,19 @@ pub(crate) fn access(
     }))
 }
 
-pub fn bucket(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<SiteBucket>>> {
+pub fn bucket(
+    config: &Config,
+    keys: &KeyFiles,
+    site_claim: Arc<SiteClaim>,
+) -> Result<Option<Arc<SiteBucket>>> {
     let Some(access) = access("mail.objects", &config.mail.objects, keys)? else { return Ok(None) };
     let options = objects::Options {
         access,
         site: config.cluster.site.clone(),
         cache_directory: config.node.state_dir.join("objects"),
         cache_bytes: config.mail.objects.cache.0,
-        claim_directory: store::paths::bucket_claim(&config.mail.root),
+        site_claim,
+        unsent_directory: store::paths::unsent_objects(&config.mail.root),
     };
     SiteBucket::new(options, Arc::new(DiskFs::new())).map(Some).context("mail.objects")
 }

@@ -36,9 +36,10 @@ pub(crate) fn shell(node: &Node, script: &str) -> String {
     CliOutput::from(Command::new("sh").args(["-c", script]).current_dir(node.path("")).output().unwrap()).ok()
 }
 
-/// Restarts the node without its mail and its state.
+/// Restarts the node without its mail and its state, as the live site.
 pub(crate) fn lose_site(node: &mut Node) {
     node.kill();
     shell(node, "rm -r mail state");
     node.start_again();
+    node.claim();
 }

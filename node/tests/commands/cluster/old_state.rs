@@ -131,6 +131,31 @@ fn accounts_are_refused_if_the_nodes_died_before_they_left_a_mark() {
 }
 
 #[test]
+fn the_only_delivery_since_a_copy_of_the_state_keeps_its_message_and_its_uid_unused() {
+    for format in ["maildir", "mdbox"] {
+        let mut machine = Machine::initialized(None);
+        machine.edit_config("[mail]\n", &format!("[mail]\nformat = \"{format}\"\n"));
+        machine.start();
+        machine.deliver("one");
+        machine.signal(Signal::SIGSTOP);
+        shell(&machine.path(""), SNAPSHOT);
+        machine.signal(Signal::SIGCONT);
+
+        machine.deliver("two");
+        machine.kill();
+        // On a slow machine, the node had the time for a mark.
+        shell(&machine.path(""), &format!("{REVERT} && rm -r mail/.roost/marks"));
+        machine.start();
+
+        machine.deliver("three");
+        let mut subjects = machine.subjects();
+        subjects.sort();
+        assert_eq!(subjects, ["one", "three", "two"], "{format}");
+        assert!(!machine.roost(&format!("fetch {ADA} hdr.subject uid 2")).ok().contains("three"));
+    }
+}
+
+#[test]
 fn a_running_node_leaves_a_mark_after_a_change() {
     let mut machine = Machine::first();
     machine.deliver("one");

@@ -110,7 +110,10 @@ fn an_index_with_changes_that_the_account_has_lost_is_not_used() {
     server.imap().request("c STORE 1:* +FLAGS.SILENT (a)\r\nd STORE 1:* FLAGS.SILENT (\\Seen)", "d OK");
     assert_eq!(screen(&server)[0]["list"][0]["unreadEmails"], 0);
 
-    let put_back = format!("cp -a {INDEX} old/{INDEX}; rm -r mail state; mv old/* .");
+    // Without its seals, the site does not notice, as after a snapshot.
+    let put_back = format!(
+        "cp -a {INDEX} old/{INDEX}; rm -r mail state old/mail/.roost/seal old/state/raft/seal; mv old/* ."
+    );
     assert_eq!(screen_after_a_stop(&mut server, |node| shell(node, &put_back)), (first, true));
 }
 

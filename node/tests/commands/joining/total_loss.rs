@@ -68,6 +68,7 @@ fn one_command_brings_back_the_settings_the_scripts_and_the_mail() {
 
     new.deliver("two");
     assert_eq!(new.roost(&format!("search {ADA} mailbox Junk")).ok().lines().count(), 2);
+    new.roost("site claim --yes").ok();
     new.roost("backup create -A").ok();
     new.roost("backup check").ok();
     assert_eq!(

@@ -146,6 +146,9 @@ fn a_restored_or_reset_site_knows_of_a_rename_and_shows_no_empty_account() {
             }
         }
         a.start_again();
+        if recovery == "restore" {
+            a.claim();
+        }
 
         let of_ada = first_view(&a, ADA);
         assert!(of_ada.contains("successor") && !of_ada.contains("hers"), "{recovery}: {of_ada}");

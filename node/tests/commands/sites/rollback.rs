@@ -21,10 +21,14 @@ fn back_up(node: &Node) {
     DIRECTORIES.iter().for_each(|name| copy(&node.path(name), &node.path(&format!("{name}.backup"))));
 }
 
+/// The site cannot tell that from a restart, as if its machine had gone back to a snapshot.
 fn restore(node: &Node) {
     for name in DIRECTORIES {
         std::fs::remove_dir_all(node.path(name)).unwrap();
         std::fs::rename(node.path(&format!("{name}.backup")), node.path(name)).unwrap();
+    }
+    for seal in ["mail/.roost/seal", "state/raft/seal"] {
+        std::fs::remove_file(node.path(seal)).unwrap();
     }
 }
 
@@ -129,7 +133,12 @@ fn strict_uids_hides_new_mail_until_the_peer_has_reported_its_state() {
     b.roost(&["replication", "resume", "a"]).ok();
     // Site a must assign the UID although no client is reading there.
     eventually("site b shows it", || (inbox(&b).len() == 4).then_some(()));
-    assert_eq!(wait_for_all(&a, &b, &["four", "one", "three", "two"])[3], (4, "four".to_owned()));
+    let all = wait_for_all(&a, &b, &["four", "one", "three", "two"]);
+    assert_eq!(
+        all[..3],
+        [(1, "one"), (2, "two"), (3, "three")].map(|(uid, subject)| (uid, subject.to_owned()))
+    );
+    assert_eq!(all[3].1, "four");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use testkit::databases::DatabaseProcess;
 use testkit::storage::{P256, RequestCounter, bucket_keys, encryption_keys};
 
 use super::*;
-use crate::fixtures::node::eventually;
+use crate::fixtures::node::{GRACE, eventually};
 use crate::fixtures::pair::{Pair, prepared_pair, start_sites};
 
 /// Longer than a purge waits, and within the clock skew that S3 tolerates.
@@ -110,6 +110,8 @@ fn a_volume_from_before_a_conversion_uses_and_keeps_the_new_objects() {
     fill(&imap(&node));
     let before = view(&imap(&node));
     back_up(&mut node);
+    // As in a snapshot, which skips no UIDs.
+    shell(&node, "rm backup/mail/.roost/seal backup/state/raft/seal");
 
     let keys = encryption_keys(&node.path("site"), P256);
     configure(&mut node, &keys);
@@ -256,6 +258,37 @@ fn a_test_copy_of_a_site_deletes_no_object() {
 }
 
 #[test]
+fn a_copy_of_hard_links_writes_nothing_to_the_bucket_until_it_is_claimed() {
+    let Some((mut live, server, proxy)) = start("format = \"objects\"\nobjects.cache = \"0\"") else {
+        return;
+    };
+    live.deliver_to(ADA, "earlier");
+    live.stop();
+    let bucket = || shell(&live, &format!("find {} -printf '%p %T@\\n' | sort", server.path("data/mail")));
+    let before = bucket();
+
+    let copy = Node::prepare()
+        .with_mail(&(bucket_keys(proxy.address) + "format = \"objects\"\nobjects.cache = \"0\""));
+    shell(
+        &copy,
+        &format!("cp -al {} . && cp -a {} .", live.path("mail").display(), live.path("state").display()),
+    );
+    let copy = copy.started();
+    for user in [ADA, GRACE] {
+        assert!(copy.deliver_to(user, "later").starts_with("250"));
+    }
+    assert_eq!(copy.inbox_subjects(ADA), ["earlier", "later"]);
+    copy.roost(&["account", "delete", ADA, "--yes"]).ok();
+    assert!(copy.roost(&["check"]).stdout.contains("roost site claim --yes"));
+    assert_eq!(bucket(), before);
+
+    copy.claim();
+    assert_eq!(shell(&copy, "find mail/.roost/unsent-objects -type f"), "");
+    assert_eq!(object_count(&copy, &server), 1);
+    copy.roost(&["verify", GRACE]).ok();
+}
+
+#[test]
 fn the_objects_of_a_kept_account_outlast_the_next_account_of_its_name() {
     let Some((mut node, server, _proxy)) = start(&format!("format = \"objects\"\n{}", undelete::KEEP)) else {
         return;
@@ -292,8 +325,14 @@ fn objects_without_a_claim_are_deleted_only_after_an_operator_has_taken_it() {
     back_up(&mut live);
     live.deliver_to(ADA, "later");
     live.stop();
-    // Release 0.3.0 makes no claim.
-    shell(&live, &format!("rm -r {} mail/.roost/bucket backup/mail/.roost/bucket", server.path(CLAIM)));
+    // Release 0.3.0 makes no claim, and no seal.
+    shell(
+        &live,
+        &format!(
+            "rm -r {} mail/.roost/bucket backup/mail/.roost/bucket backup/mail/.roost/seal",
+            server.path(CLAIM)
+        ),
+    );
 
     let copy = Node::prepare().with_mail(&(bucket_keys(proxy.address) + "format = \"objects\""));
     shell(&copy, &format!("cp -a {}/* .", live.path("backup").display()));
@@ -301,7 +340,7 @@ fn objects_without_a_claim_are_deleted_only_after_an_operator_has_taken_it() {
     let Some(clock) = crate::fixtures::clock::FakeWallClock::attach(&mut copy) else { return };
     clock.set_ahead(PAST_GRACE);
     let purge = copy.roost(&["purge", ADA]);
-    assert!(purge.code != 0 && purge.stderr.contains("roost objects claim --yes"), "{purge:?}");
+    assert!(purge.code != 0 && purge.stderr.contains("roost site claim --yes"), "{purge:?}");
     eventually("the verdict says so", || copy.roost(&["check"]).stdout.contains("no claim").then_some(()));
     copy.roost(&["account", "delete", ADA, "--yes"]).ok();
     copy.stop();

@@ -166,6 +166,7 @@ fn a_recovered_site_takes_only_new_mail_from_its_spool() {
 
     for script in ["rm -r mail state", "rm -r mail state && mv older/* ."] {
         while_stopped(a, script);
+        a.claim();
         assert_recovers(a, b, &before);
     }
     assert_ne!(virtual_uid_validity(a), uid_validity);

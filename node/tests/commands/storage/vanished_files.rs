@@ -44,6 +44,7 @@ fn check_incomplete_backup(later: usize, after_copy: &str) {
     remove_files(a, "skipped");
 
     a.start_again();
+    a.claim();
     a.wait_for_peers(true);
     scan(a);
     assert!(a.count_in("INBOX") >= 4, "{}", a.log());

@@ -1,7 +1,8 @@
 //! Waits in the background until the peer sites have sent what they have of an account, and then lets its owner do the
 //! work that it has postponed ([`account::owner::recovery::outside_stores`]).
 //!
-//! Invariant: the wait continues only while a reachable peer has changes that this site lacks.
+//! Invariant: the wait continues only while a reachable peer has changes that this site lacks, or while this site is a
+//! copy, and cannot ask.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use crate::time;
 
 /// A peer that is up has this long to say what it has.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
+const ISOLATION_POLL: Duration = Duration::from_secs(1);
 
 /// What waits for the peers when this node begins serving an account.
 pub(super) fn initially_postponed(
@@ -59,6 +61,10 @@ impl Account {
     }
 
     async fn receive_from_peers(self: &Arc<Self>) {
+        while self.shared.replicator.is_isolated() && !self.is_retired() {
+            tokio::time::sleep(ISOLATION_POLL).await;
+        }
+
         let replica = self.replica();
         loop {
             let until = time::now() + ANSWER_WAIT;

@@ -86,6 +86,9 @@ impl RollbackCheck {
             true => (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::default()),
         };
         known.postpone(peer_wait::initially_postponed(shared, user, names, location));
+        if let Some(unix_ms) = replicator.reset_unix_ms() {
+            known.note_reset(unix_ms);
+        }
 
         let surveyed_by = replicator.take_surveyed_sites(id);
         if surveyed_by != 0 && replicator.unreported_peers(names, surveyed_by).next().is_none() {

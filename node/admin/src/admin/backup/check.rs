@@ -54,6 +54,7 @@ impl SiteOperation for CheckBackups {
             Err(BackupError::Repository(error)) if !matches!(error, Error::Destination(_)) => {
                 services.backups.open().await?
             }
+            Err(BackupError::Unclaimed) => services.backups.open().await?,
             opened => opened?,
         };
 

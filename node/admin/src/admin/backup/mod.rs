@@ -100,7 +100,9 @@ impl From<Error> for AdminError {
 impl From<BackupError> for AdminError {
     fn from(error: BackupError) -> Self {
         match error {
-            BackupError::NotConfigured => Self::new(ErrorKind::Config, error.to_string()),
+            BackupError::NotConfigured | BackupError::Unclaimed => {
+                Self::new(ErrorKind::Config, error.to_string())
+            }
             BackupError::NoAnswer => Self::new(ErrorKind::Disk, error.to_string()),
             BackupError::Repository(error) => error.into(),
             BackupError::Account(error) => Self::try_again(error),

@@ -50,8 +50,8 @@ async fn run_if_due(running: &Arc<NodeContext>, every_s: i64) -> Result<Next, Ad
         return Ok(Next::OnTrigger);
     }
 
-    // A replacement site may still lack its keys or its backup volume.
-    if !running.services.has_had_accounts() {
+    // A replacement site may still lack its keys, its backup volume or its claim.
+    if !running.services.has_had_accounts() || running.services.backups.is_unclaimed() {
         return Ok(Next::OnTrigger);
     }
 

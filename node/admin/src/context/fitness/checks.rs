@@ -103,9 +103,7 @@ impl NodeContext {
     async fn check_objects(&self) -> Option<Check> {
         match self.bucket_state(TEST_WAIT).await {
             BucketState::NotConfigured | BucketState::Unknown => None,
-            BucketState::WrittenAt(_) | BucketState::Foreign { .. } | BucketState::Unclaimed => {
-                Some(Check::works(Duration::ZERO))
-            }
+            BucketState::WrittenAt(_) | BucketState::Unclaimed(_) => Some(Check::works(Duration::ZERO)),
             BucketState::Failed(why) => Some(Check::fails(
                 format!("the object storage does not accept mail: {why}"),
                 "Check that node's way to the object storage.",

@@ -4,12 +4,14 @@
 //! - Only the threads of [`Backups::run`] touch the destination. Neither mail nor shutdown waits for them.
 //! - An account's backup and prune exclude each other until their blocking work has ended.
 
+mod claim;
 pub mod mark;
 mod prune;
 pub mod save;
 pub mod status;
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ use backup::{FileTree, IfMissing, Repository};
 use config::Config;
 use model::AccountId;
 use parking_lot::Mutex;
+use site_claim::SiteClaim;
 use store::transform::Encoding;
 use store::volume_io::NotRun;
 use tokio::sync::OwnedMutexGuard;
@@ -35,6 +38,11 @@ pub enum BackupError {
     NotConfigured,
     #[error("backup.to does not answer")]
     NoAnswer,
+    #[error(
+        "the backups may belong to another copy of this site, so none is made or pruned here. If this is the live site, \
+         run `roost site claim --yes`"
+    )]
+    Unclaimed,
     #[error(transparent)]
     Repository(#[from] backup::Error),
     #[error(transparent)]
@@ -47,6 +55,9 @@ pub struct Backups {
     tree: Option<Arc<dyn FileTree>>,
     encoding: Encoding,
     site: String,
+    claim: Arc<SiteClaim>,
+    /// True if another copy of the site had the claim to the backups when this node last looked.
+    is_foreign: AtomicBool,
     threads: Pool,
     locks: Mutex<HashMap<AccountId, Weak<tokio::sync::Mutex<()>>>>,
     /// Held while this node does its share of a run.
@@ -59,11 +70,14 @@ impl Backups {
         config: &Config,
         tree: Option<Arc<dyn FileTree>>,
         encoding: Encoding,
+        claim: Arc<SiteClaim>,
     ) -> std::io::Result<Self> {
         Ok(Self {
             tree,
             encoding,
             site: config.cluster.site.clone(),
+            claim,
+            is_foreign: AtomicBool::new(false),
             threads: Pool::of_class("backup", THREADS_MAX, IoClass::Background)?,
             locks: Mutex::default(),
             running: tokio::sync::Mutex::default(),
@@ -91,19 +105,26 @@ impl Backups {
 
     /// Opens the backups for reading. They may be another site's.
     pub async fn open(&self) -> Result<Repository, BackupError> {
-        self.open_by(Repository::open).await
+        self.on_destination(Repository::open).await
     }
 
     pub async fn open_for_writing(&self, if_missing: IfMissing) -> Result<Repository, BackupError> {
+        self.require_claim().await?;
         let site = self.site.clone();
-        self.open_by(move |tree, encoding| Repository::open_for_writing(tree, encoding, &site, if_missing))
-            .await
+        let open = move |tree, encoding| Repository::open_for_writing(tree, encoding, &site, if_missing);
+        let repository = self.on_destination(open).await?;
+
+        // The destination may have become this site's only now.
+        if if_missing == IfMissing::Create {
+            self.require_claim().await?;
+        }
+        Ok(repository)
     }
 
-    async fn open_by(
+    async fn on_destination<T: Send + 'static>(
         &self,
-        open: impl FnOnce(Arc<dyn FileTree>, Encoding) -> backup::Result<Repository> + Send + 'static,
-    ) -> Result<Repository, BackupError> {
+        open: impl FnOnce(Arc<dyn FileTree>, Encoding) -> backup::Result<T> + Send + 'static,
+    ) -> Result<T, BackupError> {
         let tree = self.tree.clone().ok_or(BackupError::NotConfigured)?;
         let encoding = self.encoding.clone();
 

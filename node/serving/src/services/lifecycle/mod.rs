@@ -4,7 +4,6 @@
 //! A command or a peer site only records a deletion or a rename. The account's owner carries it out, in the
 //! background or when the account is next asked for. Each step can be repeated after a crash.
 
-mod bucket_claim;
 mod deletion;
 pub mod door;
 mod heirs;
@@ -147,9 +146,6 @@ impl Lifecycle {
         jobs.start(retention_names::CheckRetentionNames(self.clone()));
         jobs.start(transfer::ImportTransfers::new(self.clone()));
         jobs.start(leftovers::WatchLeftovers::new(self.clone()));
-        if let Some(bucket) = self.registry.storage().bucket.clone() {
-            jobs.start(bucket_claim::RenewClaim { bucket, threads: Arc::clone(&self.threads) });
-        }
     }
 
     /// The accounts that are adopted from now on. The one caller must keep taking them.

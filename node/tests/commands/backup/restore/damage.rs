@@ -29,6 +29,7 @@ fn all_that_is_sound_returns_and_the_rest_is_named() {
     command(&node, "verify ADA").ok();
 
     shell(&node, "rm -r backup; mv intact backup");
+    node.claim();
     restore(&node, "-A");
     assert_eq!(node.inbox_subjects(ADA), ["sound", "new", "in a damaged pack", "in a damaged manifest"]);
     back_up(&node);

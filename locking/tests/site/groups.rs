@@ -150,7 +150,7 @@ async fn a_node_that_lost_the_log_of_one_group_does_not_start() {
     let disk = cluster.disks[&3].clone();
     let log = std::path::Path::new("/state/raft/group-2/log");
     for entry in nfs_compat::Fs::read_dir(&disk, log).expect("lists") {
-        nfs_compat::Fs::unlink(&disk, &log.join(entry.name)).expect("removed");
+        nfs_compat::Fs::unlink_auxiliary(&disk, &log.join(entry.name)).expect("removed");
     }
     let refused = timeout(LONG, cluster.begin(3)).await.expect("in time").expect("no panic");
     let Err(StartError::LogLost { path }) = refused else { panic!("{:?}", refused.err()) };

@@ -31,6 +31,8 @@ pub enum LossAction {
     Refill,
     /// Continue after a restore from a backup, whether or not anything appears to be missing.
     Restored,
+    /// Continue in files that have come back after a deletion, and may lack UIDs that were given out.
+    Returned,
 }
 
 pub struct LossRequest {
@@ -84,6 +86,10 @@ impl Account {
             self.close_owner(owner.take());
             *owner = Some(self.open_restored()?);
         }
+        if wanted == LossAction::Returned {
+            self.close_owner(owner.take());
+            *owner = Some(self.recover_with(|setup| open_after_copy(setup, now()))?);
+        }
         if owner.is_some() {
             return Ok(None);
         }
@@ -92,7 +98,7 @@ impl Account {
         if status.retry_time_left.is_none() {
             let missing = status.missing.clone();
             match wanted {
-                LossAction::Report | LossAction::Restored => {}
+                LossAction::Report | LossAction::Restored | LossAction::Returned => {}
                 LossAction::Accept => *owner = Some(self.accept_loss(missing)?),
                 LossAction::Refill => {
                     self.rollback_check.restart();

@@ -10,12 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nfs_compat::mount_table::MountTable;
-use nfs_compat::{Error, Fs, Result};
+use nfs_compat::{Error, Fs, Result, publish};
 use parking_lot::RwLock;
 use store::location::claim_name;
 
-use crate::accounts::homes::files::names;
-use crate::accounts::homes::notes::write_note;
+use super::tree_copy::unless_gone;
 
 /// A directory with one of these is a home or a store, and no bare mount point.
 const SIGNS_OF_USE: [&str; 4] = [".roost", "roost-mailbox", "storage", "mailboxes"];
@@ -31,7 +30,9 @@ pub(super) struct OwnMounts {
 impl OwnMounts {
     pub(super) fn open(fs: Arc<dyn Fs>, root: &Path) -> Result<Self> {
         let notes = super::directory(root).join("mounts");
-        let known = RwLock::new(names(&*fs, &notes)?.into_iter().collect());
+        let listed = unless_gone(fs.read_dir(&notes))?.unwrap_or_default();
+        let known =
+            RwLock::new(listed.into_iter().filter_map(|entry| entry.name.into_string().ok()).collect());
         Ok(Self { fs, notes, known })
     }
 
@@ -42,7 +43,9 @@ impl OwnMounts {
         }
 
         let name = claim_name(place);
-        match write_note(&*self.fs, &self.notes, &name, &[&place.to_string_lossy()]) {
+        let text = format!("{}\n", place.display());
+        let written = self.fs.create_dir_all(&self.notes);
+        match written.and_then(|()| publish(&*self.fs, &self.notes, &name, text.as_bytes())) {
             Err(error) if error.is_unwritable() => return Ok(()),
             written => written?,
         }

@@ -203,7 +203,7 @@ impl Undelete<'_> {
         let account = self.unopened().await?;
         if account.is_replicated() {
             // Another site may have given out UIDs that these files lack.
-            account.losses(LossAction::Restored).await.map_err(failed)?;
+            account.losses(LossAction::Returned).await.map_err(failed)?;
         }
         account.ensure_open().await.map_err(failed)?;
         account.on_copy_received();

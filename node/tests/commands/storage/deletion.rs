@@ -342,8 +342,9 @@ fn an_owner_that_pauses_in_a_deletion_does_not_delete_the_next_account() {
     let other = owner % 3 + 1;
     let delete = ["account", "delete", &name, "--yes"];
 
-    let id = nodes.roost(1, &["account", "list", &name, "--json"]).json()[0]["account"].clone();
-    let bin = nodes.path(&format!("mail/example.org/user0/roost-removing-{}-0", id.as_str().unwrap()));
+    let listed = nodes.roost(owner, &["account", "list", &name, "--json"]).json();
+    let [home, id] = ["home", "account"].map(|field| listed[0][field].as_str().unwrap());
+    let bin = std::path::Path::new(home).join(format!("roost-removing-{id}-0"));
     let traced = Traced::pause_at_mkdir(nodes.pid(owner), &nodes.directory(owner), &bin);
     std::thread::scope(|scope| {
         let late = scope.spawn(|| nodes.roost_once(owner, &delete));

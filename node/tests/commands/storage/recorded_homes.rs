@@ -39,7 +39,10 @@ fn a_rebuild_passes_over_a_deleted_account_and_waits_for_a_mount() {
     let Some(mounts) = Mounts::of(&["grace"]) else { return };
     let mut node = start_with_mail_keys(KEEP);
     shell(&node, "mkdir -p mail/vol2 && mount -t tmpfs -o mode=777,size=64m tmpfs mail/vol2");
-    node.set_users(format!("{ADA}:{{PLAIN}}x::::vol2/ada\n") + &mounts.user(GRACE, "grace"));
+    node.set_users(
+        format!("{ADA}:{{PLAIN}}x::::{}\n", node.path("mail/vol2/ada").display())
+            + &mounts.user(GRACE, "grace"),
+    );
     for user in [ADA, GRACE] {
         deliver(&node, user, "old");
     }

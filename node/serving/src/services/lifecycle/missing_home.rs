@@ -191,9 +191,7 @@ impl Lifecycle {
         }
 
         self.sessions.kick(&account.user, HOME_MOVED);
-        let account = self.registered(&user).await?;
-        account.losses(LossAction::Restored).await?;
-        account.rescan().await?;
+        self.registered(&user).await?.losses(LossAction::Returned).await?;
         Ok(true)
     }
 

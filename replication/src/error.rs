@@ -27,6 +27,8 @@ pub enum ReplicationError {
     UnknownCaller { site: String },
     #[error("site {site} has paused it")]
     Paused { site: String },
+    #[error("site {site} is a copy, until `roost site claim --yes` there makes it live")]
+    Copy { site: String },
     #[error(
         "the sending site is not permitted to make or relay this deletion or rename (replication.site.may)"
     )]

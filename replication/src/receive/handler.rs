@@ -42,6 +42,10 @@ impl ReplicationHandler {
 
         let peer = replicator.peers.iter().find(|peer| peer.name == from.site).cloned();
         let peer = peer.ok_or_else(|| ReplicationError::UnknownCaller { site: from.site.clone() })?;
+        // The peer may have connected before this node found out.
+        if replicator.is_isolated() {
+            return Err(ReplicationError::Copy { site: replicator.own.site.clone() });
+        }
         if peer.is_paused() {
             return Err(ReplicationError::Paused { site: replicator.own.site.clone() });
         }

@@ -92,7 +92,12 @@ fn a_site_on_new_disks_takes_nothing_from_its_peer_until_it_is_claimed() {
 
     while_stopped(a, MOVE_TO_NEW_DISKS);
     assert_is_isolated(a);
-    eventually("site b is turned away", || a.log().contains("refused: this site is a copy").then_some(()));
+    eventually("site b is turned away", || {
+        let status = b.peer_status();
+        let said = format!("{}{}", a.log(), status["trouble"]);
+        let is_refused = ["refused: this site is a copy", "site a is a copy"].map(|text| said.contains(text));
+        (status["up"] == false && is_refused.contains(&true)).then_some(())
+    });
     assert!(b.deliver_to(GRACE, "meanwhile").starts_with("250 "));
 
     a.claim();

@@ -174,10 +174,11 @@ impl Deployment {
     }
 
     /// Writes the data of the nodes, which must be down, to `archive`. The POSIX format keeps exact modification times.
-    /// A ballast file only reserves disk space, and a node creates it again.
+    /// A ballast file only reserves disk space, and a node creates it again. A seal would make the unpacked tree a copy,
+    /// which an upgrade does not.
     pub(crate) fn archive(&self, archive: &Path) -> Result<()> {
         fs::create_dir_all(archive.parent().context("the archive has no directory")?)?;
-        let options = "--format=posix --pax-option=delete=atime,delete=ctime --sort=name --owner=0 --group=0 --numeric-owner --exclude=ballast* -czf";
+        let options = "--format=posix --pax-option=delete=atime,delete=ctime --sort=name --owner=0 --group=0 --numeric-owner --exclude=ballast* --exclude=seal -czf";
         let paths: [&Path; 4] = [archive, "-C".as_ref(), &self.path("data"), ".".as_ref()];
         tool("tar", options.split(' ').map(Path::new).chain(paths)).map(drop)
     }

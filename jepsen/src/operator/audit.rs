@@ -13,11 +13,12 @@ use serde_json::Value;
 use testkit::proxy::Proxy;
 use testkit::wait;
 
+use super::actions::{COPY_EXTENSION, remove_copies};
 use super::clients::{identify, is_refusal};
 use super::journal::Journal;
-use super::model::{Account, Fate, MessageId, Model};
+use super::model::{Account, Fate, MessageId, Model, PersonId};
 use super::run::{IDLE_USER, Run};
-use super::site::{PATIENCE, SITE_NAMES, SITES, Site, SiteId, create_empty, other};
+use super::site::{CLAIM, PATIENCE, SITE_NAMES, SITES, Site, SiteId, create_empty, other};
 use crate::checker::verdict::CALM_TIME;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -44,6 +45,12 @@ impl Run {
         Ok(())
     }
 
+    /// Both sites have all of the person's mail, and it stays as it is until the clients are resumed.
+    pub(super) fn audit_and_spare(&mut self, person: PersonId) -> Result<()> {
+        self.audit_and_pause()?;
+        self.clients.work_except(&[], &[person])
+    }
+
     /// Both sites have everything until the clients are resumed.
     pub(super) fn audit_and_pause(&mut self) -> Result<()> {
         self.journal.note("  audit");
@@ -66,6 +73,9 @@ impl Run {
         self.model().sites_agree();
         self.names.sites_agree();
         self.has_pending_site = false;
+        for site in &mut self.sites {
+            site.may_need_claim = false;
+        }
         Ok(())
     }
 
@@ -221,7 +231,7 @@ fn reports_only_kept_accounts(health: &Value) -> bool {
     health["problems"].as_array().is_some_and(|problems| problems.iter().all(is_about_kept))
 }
 
-/// Runs the commands that the manual leaves to the operator after a rename and after a restore, if the verdict names them.
+/// Does what the manual leaves to the operator after a rename, a restore and a copy of a home, if the verdict names it.
 fn follow_advice(site: &Site, health: &Value) -> Result<()> {
     let problems = health["problems"].as_array().into_iter().flatten();
     let steps: String = problems.filter_map(|problem| problem["next_step"].as_str()).collect();
@@ -230,6 +240,12 @@ fn follow_advice(site: &Site, health: &Value) -> Result<()> {
             site.note(&format!("roost {command}"));
             site.attempt(command)?;
         }
+    }
+    if steps.contains(CLAIM) {
+        site.claim_if_advised()?;
+    }
+    if health["problems"].to_string().contains(&format!(".{COPY_EXTENSION}")) {
+        remove_copies(site)?;
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The MTAs and mail clients. One works at each site in the background, and the operator's actions add visits at the
-//! moments that matter.
+//! moments that matter. They work during each action, half of the time for the person whom it concerns. An action keeps
+//! them only from a person whose mailboxes it compares, or from a site that the manual closes to clients.
 //!
 //! A refusal or a broken connection is no violation here, unless the verdict denies it. Every message that a client sees is checked against the model.
 
@@ -18,6 +19,7 @@ use testkit::wait;
 
 use super::journal::Journal;
 use super::model::{MessageId, Model, Person, PersonId, address, password};
+use super::shelf::{Filing, Shelf};
 use super::site::{PATIENCE, Ports, SITE_NAMES, SITES, SiteId};
 use crate::checker::verdict::{Request, RequestKind, VerdictChecker};
 use crate::external::equals_ignoring_trace;
@@ -42,9 +44,11 @@ pub(super) enum Task {
     SyncByJmap,
     /// Imports a message into INBOX, and moves it to [`FOLDER`] if that exists.
     FileByJmap,
+    /// Works on the person's [`Shelf`] at the site.
+    File(Filing),
 }
 
-const TASKS: [Task; 9] = [
+const TASKS: [Task; 14] = [
     Task::Deliver,
     Task::Deliver,
     Task::DeliverToAlias,
@@ -54,6 +58,11 @@ const TASKS: [Task; 9] = [
     Task::Read,
     Task::SyncByJmap,
     Task::FileByJmap,
+    Task::File(Filing::Add),
+    Task::File(Filing::Add),
+    Task::File(Filing::Move),
+    Task::File(Filing::Replace),
+    Task::File(Filing::Delete),
 ];
 
 /// A mailbox as a client caches it.
@@ -69,17 +78,35 @@ pub(super) struct Clients {
     pub(super) model: Mutex<Model>,
     /// Each person has one JMAP client, which uses both sites.
     pub(super) caches: Mutex<BTreeMap<PersonId, JmapCache>>,
+    /// The shelves of each site.
+    shelves: [Mutex<BTreeMap<PersonId, Shelf>>; 2],
     ports: [Vec<Ports>; 2],
     verdicts: VerdictChecker,
     connections: AtomicUsize,
+    tasks_tried: AtomicUsize,
     /// Lock it before `model`.
     background: Mutex<Background>,
     journal: Journal,
 }
 
+/// What the background clients leave alone.
+#[derive(Default)]
+struct Spared {
+    sites: Vec<SiteId>,
+    people: Vec<PersonId>,
+}
+
+impl Spared {
+    fn covers(&self, site: SiteId, person: PersonId) -> bool {
+        self.sites.contains(&site) || self.people.contains(&person)
+    }
+}
+
 #[derive(Default)]
 struct Background {
-    is_paused: bool,
+    spared: Spared,
+    /// The person whom the present action concerns.
+    focus: Option<PersonId>,
     /// The person for whom each site's client is working.
     serving: [Option<PersonId>; 2],
     violation: Option<anyhow::Error>,
@@ -97,9 +124,11 @@ impl Clients {
         let clients = Arc::new(Self {
             model: Mutex::new(model),
             caches: Mutex::default(),
+            shelves: Default::default(),
             ports,
             verdicts,
             connections: AtomicUsize::new(0),
+            tasks_tried: AtomicUsize::new(0),
             background: Mutex::default(),
             journal,
         });
@@ -118,11 +147,10 @@ impl Clients {
 
     fn work(&self, site: SiteId, rng: &mut SeedRng) {
         let mut background = self.background.lock();
-        let users = self.users_at(site);
-        let Some(person) = rng.pick(&users) else { return };
-        if background.is_paused {
-            return;
-        }
+        let mut users = self.users_at(site);
+        users.retain(|user| !background.spared.covers(site, user.id));
+        let focus = users.iter().find(|user| background.focus == Some(user.id) && rng.once_in(2));
+        let Some(person) = focus.or_else(|| rng.pick(&users)) else { return };
         background.serving[site] = Some(person.id);
         drop(background);
 
@@ -148,23 +176,38 @@ impl Clients {
     }
 
     pub(super) fn pause(&self) -> Result<()> {
-        self.background.lock().is_paused = true;
-        self.wait_for_each(|serving| serving.is_none())
+        self.work_except(&SITES, &[])
+    }
+
+    /// Lets the background clients work, but not at these sites nor for these people. Waits for such sessions to end.
+    pub(super) fn work_except(&self, sites: &[SiteId], people: &[PersonId]) -> Result<()> {
+        let spared = || Spared { sites: sites.to_vec(), people: people.to_vec() };
+        self.background.lock().spared = spared();
+        self.wait_for_each(&spared())
     }
 
     pub(super) fn resume(&self) {
-        self.background.lock().is_paused = false;
+        self.background.lock().spared = Spared::default();
+    }
+
+    pub(super) fn focus_on(&self, person: Option<PersonId>) {
+        self.background.lock().focus = person;
+    }
+
+    pub(super) fn tasks_tried(&self) -> usize {
+        self.tasks_tried.load(Ordering::Relaxed)
     }
 
     /// Waits for the end of the person's current sessions.
     pub(super) fn wait_for(&self, person: PersonId) -> Result<()> {
-        self.wait_for_each(|serving| serving != Some(person))
+        self.wait_for_each(&Spared { sites: Vec::new(), people: vec![person] })
     }
 
-    fn wait_for_each(&self, is_done: impl Fn(Option<PersonId>) -> bool) -> Result<()> {
+    fn wait_for_each(&self, spared: &Spared) -> Result<()> {
         for site in SITES {
-            let done =
-                wait::promptly(PATIENCE, || is_done(self.background.lock().serving[site]).then_some(()));
+            let is_done =
+                || self.background.lock().serving[site].is_none_or(|person| !spared.covers(site, person));
+            let done = wait::promptly(PATIENCE, || is_done().then_some(()));
             done.with_context(|| format!("a client gets no answer from {}", SITE_NAMES[site]))?;
         }
         self.check()
@@ -197,7 +240,13 @@ impl Clients {
             Task::Read => self.read(site, person),
             Task::SyncByJmap => self.sync_by_jmap(site, person),
             Task::FileByJmap => self.file_by_jmap(site, person),
+            Task::File(filing) => {
+                let mut shelves = self.shelves[site].lock();
+                let new = || Shelf::new(&format!("{}{}", person.id, SITE_NAMES[site]));
+                shelves.entry(person.id).or_insert_with(new).file(self, site, person, filing)
+            }
         };
+        self.tasks_tried.fetch_add(1, Ordering::Relaxed);
 
         let is_delivery = matches!(task, Task::Deliver | Task::DeliverToAlias);
         let kind = if is_delivery { RequestKind::Delivery } else { RequestKind::Session };
@@ -216,7 +265,7 @@ impl Clients {
         nodes[self.connections.fetch_add(1, Ordering::Relaxed) % nodes.len()]
     }
 
-    fn login(&self, site: SiteId, person: &Person) -> Result<Imap> {
+    pub(super) fn login(&self, site: SiteId, person: &Person) -> Result<Imap> {
         Ok(Imap::login(self.next_node(site).imap, &person.address(), &password(person.id), PATIENCE)?)
     }
 
@@ -233,7 +282,7 @@ impl Clients {
 
     fn append(&self, site: SiteId, person: &Person) -> Result<BTreeSet<MessageId>> {
         let mut imap = self.login(site, person)?;
-        create_folder(&mut imap)?;
+        create_folder(&mut imap, FOLDER)?;
 
         let message = self.model.lock().new_message(person.id, site);
         imap.append(FOLDER, "", text(message).as_bytes())?;
@@ -243,7 +292,7 @@ impl Clients {
 
     fn move_newest(&self, site: SiteId, person: &Person) -> Result<BTreeSet<MessageId>> {
         let mut imap = self.login(site, person)?;
-        create_folder(&mut imap)?;
+        create_folder(&mut imap, FOLDER)?;
         imap.select("INBOX")?;
 
         let Some((uid, message)) = self.fetch(&mut imap, site, person)?.pop_last() else {
@@ -307,7 +356,12 @@ impl Clients {
     }
 
     /// Returns the messages of the selected mailbox by their UIDs.
-    fn fetch(&self, imap: &mut Imap, site: SiteId, reader: &Person) -> Result<BTreeMap<u32, MessageId>> {
+    pub(super) fn fetch(
+        &self,
+        imap: &mut Imap,
+        site: SiteId,
+        reader: &Person,
+    ) -> Result<BTreeMap<u32, MessageId>> {
         let mut found = BTreeMap::new();
         for fetched in imap.uid_fetch("1:*", "(BODY.PEEK[])")? {
             // A message that another session has just expunged may have no body.
@@ -323,7 +377,11 @@ impl Clients {
     }
 }
 
-fn until_served<T>(site: SiteId, person: &Person, attempt: impl Fn() -> Result<T>) -> Result<T> {
+pub(super) fn until_served<T>(
+    site: SiteId,
+    person: &Person,
+    mut attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
     let outcome = wait::until(PATIENCE, || match attempt() {
         Err(error) if is_refusal(&error) => None,
         outcome => Some(outcome),
@@ -337,10 +395,10 @@ pub(super) fn is_refusal(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(Failure::Refused(_) | Failure::Lost(_)))
 }
 
-fn create_folder(imap: &mut Imap) -> Result<()> {
-    match imap.command(&format!("CREATE {FOLDER}")) {
+pub(super) fn create_folder(imap: &mut Imap, name: &str) -> Result<(), Failure> {
+    match imap.command(&format!("CREATE {name}")) {
         Ok(_) | Err(Failure::Refused(_)) => Ok(()),
-        Err(failure) => Err(failure.into()),
+        Err(failure) => Err(failure),
     }
 }
 

@@ -9,8 +9,12 @@
 //! - `verdict`: when `roost check` says that all is well on a quiet system, the other site has everything.
 //! - `restored`: a restore or an undo gives each mailbox exactly the messages that it had.
 //! - `moved`: a move to another volume refuses no delivery, and leaves one whole home, also after a kill and a repeat.
+//! - `mounted`: nothing is written below a mount point while its mount is away.
+//! - `copy`: a copy of a site changes neither the live site's backups nor its objects.
 //! - `space`: removed mail leaves the volumes and the bucket.
 //! - `uids`: after a [`disaster`] or with old state, mail has its old UIDs, and none that a client has seen is used again.
+//!
+//! The [`commands`] of the binary are actions unless a reason is stated, and an [`interruption`] can hit any of them.
 //!
 //! With `--machines`, the operator changes the members, their addresses and the settings instead ([`machines`]).
 //!
@@ -19,8 +23,10 @@
 mod actions;
 mod audit;
 mod clients;
+mod commands;
 mod disaster;
 mod dovecot;
+mod interruption;
 mod jmap;
 mod journal;
 mod layout;
@@ -30,6 +36,7 @@ mod names;
 mod rules;
 mod run;
 mod settings;
+mod shelf;
 mod site;
 mod space;
 mod volumes;
@@ -43,7 +50,7 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use testkit::databases::DatabaseProcess;
 
-use actions::ACTIONS;
+pub use commands::unlisted_commands;
 use journal::Journal;
 use run::Run;
 use volumes::Volume;
@@ -61,13 +68,13 @@ pub struct Options {
     /// Run this many times, with consecutive seeds
     #[arg(long, default_value_t = 1)]
     pub runs: u64,
-    /// Take only these actions instead of all
-    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(ACTIONS.iter().map(|action| action.name)))]
+    /// Take only these actions and interruptions instead of all
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(actions::names()))]
     pub actions: Vec<String>,
     /// Keep the backups in MinIO. At the end, destroy both sites and restore them from there
     #[arg(long)]
     pub disaster: bool,
-    /// Spread the homes over three mounts at each site, and move users between them; needs root
+    /// Spread the homes over three mounts at each site, move users between them, and clone sites; needs root
     #[arg(long)]
     pub volumes: bool,
     /// Join, replace and renumber members and apply settings, and kill a member whenever all is well

@@ -83,6 +83,11 @@ impl Person {
         self.is_held || self.is_retained
     }
 
+    /// Whether both sites have carried out all commands about the person.
+    pub(super) fn is_settled(&self) -> bool {
+        self.managed_at.is_none() && !self.is_merging
+    }
+
     pub(super) fn is_user_at(&self, site: SiteId) -> bool {
         !self.has_left && self.withheld_from != Some(site)
     }

@@ -24,6 +24,8 @@ use crate::rng::SeedRng;
 
 /// Never used. A passwd-file without any user counts as an outage.
 pub(super) const IDLE_USER: &str = "postmaster@example.org";
+/// The operator and the two clients have the lower ones.
+const INTERRUPTIONS_STREAM: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outage {
@@ -33,6 +35,8 @@ pub(super) enum Outage {
 
 pub(super) struct Run {
     pub(super) rng: SeedRng,
+    /// The interruptions have their own, so that they leave a seed's actions as they are.
+    pub(super) interruptions_rng: SeedRng,
     pub(super) has_named_homes: bool,
     pub(super) clients: Arc<Clients>,
     pub(super) sites: [Site; 2],
@@ -69,6 +73,7 @@ impl Run {
 
         let mut run = Self {
             rng,
+            interruptions_rng: SeedRng::substream(seed, INTERRUPTIONS_STREAM),
             has_named_homes: settings.has_named_homes,
             clients: Clients::start(
                 seed,
@@ -105,7 +110,7 @@ impl Run {
         self.edit_users_at(&SITES, what, edit)
     }
 
-    /// The clients must pause while the user databases differ.
+    /// The clients must spare a person about whom the user databases differ.
     pub(super) fn edit_users_at(
         &self,
         sites: &[SiteId],
@@ -159,7 +164,18 @@ impl Run {
         let person = self.rng.pick(&people)?.clone();
         let site = person.managed_at.unwrap_or_else(|| self.pick_active_site());
         self.model().people[person.id].managed_at = Some(site);
+        self.clients.focus_on(Some(person.id));
         Some(Target { person, site })
+    }
+
+    /// Picks a user of the site about whom both sites have carried out all commands.
+    pub(super) fn pick_settled_user(&mut self, site: SiteId) -> Option<Person> {
+        let mut users = self.clients.users_at(site);
+        users.retain(|person| person.account == Account::Live && person.is_settled());
+
+        let person = self.rng.pick(&users)?.clone();
+        self.clients.focus_on(Some(person.id));
+        Some(person)
     }
 
     /// Picks another user whom a command at `site` can name.

@@ -8,9 +8,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
+use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 use serde_json::Value;
 use testkit::databases::DatabaseProcess;
 use testkit::process::{ServerProcess, chown_to_server};
@@ -19,12 +21,13 @@ use testkit::proxy::Proxy;
 use testkit::roost::has_logged_ready;
 /// How long a command, a client or a verdict may keep the operator waiting.
 pub(super) use testkit::site::PATIENCE;
-use testkit::site::{self, Listener, Machine, Paths, peer_keys};
+use testkit::site::{self, Listener, Machine, Paths, json_reply, peer_keys};
 use testkit::socket::Endpoint;
 use testkit::storage::{P256, bucket_keys, encryption_keys};
 use testkit::wait;
 
 use super::dovecot::Imported;
+use super::interruption::Interruption;
 use super::journal::Journal;
 use super::model::Person;
 use super::settings::{OBJECTS, SiteSettings};
@@ -37,7 +40,10 @@ pub(super) type SiteId = usize;
 pub(super) const SITE_NAMES: [&str; 2] = ["a", "b"];
 pub(super) const SITES: [SiteId; 2] = [0, 1];
 
-const LISTENERS: [Listener; 4] = [Listener::Imap, Listener::Jmap, Listener::Lmtp, Listener::Peer];
+/// The command that makes a copy of a site the live one.
+pub(super) const CLAIM: &str = "site claim --yes";
+
+pub(super) const LISTENERS: [Listener; 4] = [Listener::Imap, Listener::Jmap, Listener::Lmtp, Listener::Peer];
 
 pub(super) fn other(site: SiteId) -> SiteId {
     1 - site
@@ -63,9 +69,18 @@ pub(super) struct Site {
     pub(super) settings: SiteSettings,
     pub(super) imported: Option<Imported>,
     pub(super) dir: PathBuf,
-    machines: site::Site,
+    /// An interrupted command restarts a node.
+    machines: RwLock<site::Site>,
     /// Empty while the site is stopped.
-    mounts: Vec<Mount>,
+    pub(super) mounts: Vec<Mount>,
+    /// A volume whose homes the user database names below [`Self::second_mount_point`].
+    pub(super) mounted_twice: Option<Volume>,
+    /// Whether the next start has `mail.missing_home = "delete"`.
+    pub(super) deletes_missing_homes: bool,
+    /// Whether the operator has replaced its files since the last audit. Only then may it take itself for a copy.
+    pub(super) may_need_claim: bool,
+    /// What the next command at either site will meet.
+    interruption: Arc<Mutex<Option<Interruption>>>,
     /// One in front of each node.
     pub(super) proxies: Vec<Proxy>,
     /// The node that gets the commands.
@@ -97,7 +112,9 @@ impl Site {
             builder.adjust(|machine| place(machine, all)).prepare(&settings.map(|site| site.nodes))?;
 
         let [a, b] = SITES.map(|id| Self::create(id, settings[id], sites.remove(0), journal.clone()));
-        Ok([a?, b?])
+        let (a, mut b) = (a?, b?);
+        b.interruption = Arc::clone(&a.interruption);
+        Ok([a, b])
     }
 
     fn create(id: SiteId, settings: SiteSettings, machines: site::Site, journal: Journal) -> Result<Self> {
@@ -109,8 +126,12 @@ impl Site {
             settings,
             imported: None,
             dir,
-            machines,
+            machines: RwLock::new(machines),
             mounts: Vec::new(),
+            mounted_twice: None,
+            deletes_missing_homes: false,
+            may_need_claim: false,
+            interruption: Arc::default(),
             proxies,
             console: 0,
             peers: Vec::new(),
@@ -121,7 +142,7 @@ impl Site {
             clock_ahead_s: 0,
             journal,
         };
-        site.empty_volumes()?;
+        site.volumes().iter().try_for_each(|volume| create_empty(volume))?;
         create_empty(&site.dir.join("backups"))?;
         if settings.is_encrypted {
             site.add_key();
@@ -133,8 +154,8 @@ impl Site {
         SITE_NAMES[self.id]
     }
 
-    pub(super) fn nodes(&self) -> &[Machine] {
-        &self.machines.nodes
+    pub(super) fn nodes(&self) -> MappedRwLockReadGuard<'_, [Machine]> {
+        RwLockReadGuard::map(self.machines.read_recursive(), |machines| machines.nodes.as_slice())
     }
 
     pub(super) fn ports(&self) -> Vec<Ports> {
@@ -150,7 +171,7 @@ impl Site {
         directories.into_iter().chain(self.further_volumes()).collect()
     }
 
-    fn further_volumes(&self) -> impl Iterator<Item = PathBuf> {
+    pub(super) fn further_volumes(&self) -> impl Iterator<Item = PathBuf> {
         self.settings.further_volumes.iter().map(|volume| volume.path(&self.dir))
     }
 
@@ -158,13 +179,24 @@ impl Site {
         self.mail_volumes().into_iter().chain([self.dir.join("state")]).collect()
     }
 
-    pub(super) fn empty_volumes(&self) -> Result<()> {
+    pub(super) fn empty_volumes(&mut self) -> Result<()> {
+        self.may_need_claim = true;
         self.volumes().iter().try_for_each(|volume| create_empty(volume))
     }
 
     /// The path of a home that the user database names.
     pub(super) fn named_home(&self, person: &Person, home: &str) -> PathBuf {
-        person.volumes[self.id].unwrap_or(Volume::Root).path(&self.dir).join("panel").join(home)
+        let volume = person.volumes[self.id].unwrap_or(Volume::Root);
+        let top = if self.mounted_twice == Some(volume) {
+            self.second_mount_point()
+        } else {
+            volume.path(&self.dir)
+        };
+        top.join("panel").join(home)
+    }
+
+    pub(super) fn second_mount_point(&self) -> PathBuf {
+        self.dir.join("again")
     }
 
     /// The home in the person's entry of the user database.
@@ -202,6 +234,9 @@ impl Site {
         keys += &format!("alternative = \"{dir}/alternative\"\n");
         if let Some(period) = self.settings.keep_deleted {
             keys += &format!("keep_deleted = \"{period}\"\n");
+        }
+        if self.deletes_missing_homes {
+            keys += "missing_home = \"delete\"\n";
         }
 
         if let Some(newest) = self.keys.clone().next_back() {
@@ -255,47 +290,78 @@ impl Site {
     /// Starts the nodes that are down, and waits for them.
     pub(super) fn start(&mut self) -> Result<()> {
         self.spawn()?;
-        self.machines.wait_until_ready()
+        self.machines.get_mut().wait_until_ready()?;
+        self.claim_if_advised()
+    }
+
+    /// Runs [`CLAIM`] if the site's files were replaced, and `roost check` names it.
+    pub(super) fn claim_if_advised(&self) -> Result<()> {
+        if self.may_need_claim && self.attempt("check")?.combined_output().contains(CLAIM) {
+            self.note(&format!("roost {CLAIM}"));
+            self.nodes()[self.console].insist(CLAIM)?;
+        }
+        Ok(())
     }
 
     /// Starts nodes whose state may be too old.
     pub(super) fn try_start(&mut self) -> Result<Start> {
         self.spawn()?;
         let start = wait::until(PATIENCE, || {
-            if self.processes().any(|process| process.log().contains("roost cluster rebuild")) {
+            let nodes = self.nodes();
+            if processes(&nodes).any(|process| process.log().contains("roost cluster rebuild")) {
                 return Some(Start::NeedsRebuild);
             }
-            self.processes().all(has_logged_ready).then_some(Start::Ready)
+            processes(&nodes).all(has_logged_ready).then_some(Start::Ready)
         });
 
         let start = start.with_context(|| format!("{} neither starts nor names a remedy", self.name()))?;
-        if start == Start::NeedsRebuild {
-            self.machines.nodes.iter_mut().for_each(Machine::kill);
+        match start {
+            Start::Ready => self.claim_if_advised()?,
+            Start::NeedsRebuild => self.machines.get_mut().nodes.iter_mut().for_each(Machine::kill),
         }
         Ok(start)
     }
 
     /// The nodes must be down.
-    pub(super) fn rebuild_state(&self) -> Result<()> {
+    pub(super) fn rebuild_state(&mut self) -> Result<()> {
+        self.mount_volumes()?;
         create_empty(&self.dir.join("state"))?;
         self.roost("cluster rebuild").map(drop)
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Result<()> {
-        self.processes().try_for_each(|process| process.signal(signal))
+        processes(&self.nodes()).try_for_each(|process| process.signal(signal))
+    }
+
+    pub(super) fn signal_node(&self, node: usize, signal: Signal) -> Result<()> {
+        self.nodes()[node].process().context("the node is down")?.signal(signal)
+    }
+
+    pub(super) fn restart_killed(&self, node: usize) -> Result<()> {
+        let node = &mut self.machines.write().nodes[node];
+        ensure!(!node.log().contains("panicked at"), "node {} has panicked", node.name());
+        node.start()
+    }
+
+    pub(super) fn mount_volumes(&mut self) -> Result<()> {
+        if self.mounts.is_empty() {
+            self.mounts = self.further_volumes().map(Mount::new).collect::<Result<_>>()?;
+        }
+        Ok(())
     }
 
     fn spawn(&mut self) -> Result<()> {
         self.note("start");
-        if self.mounts.is_empty() {
-            self.mounts = self.further_volumes().map(Mount::new).collect::<Result<_>>()?;
-        }
+        self.mount_volumes()?;
 
-        for index in 0..self.nodes().len() {
-            if self.nodes()[index].process().is_none() {
-                self.machines.write_config(index, &self.config_keys())?;
-                self.machines.nodes[index].environment = self.environment();
-                self.machines.nodes[index].launch()?;
+        let keys = self.config_keys();
+        let environment = self.environment();
+        let machines = self.machines.get_mut();
+        for index in 0..machines.nodes.len() {
+            if machines.nodes[index].process().is_none() {
+                machines.write_config(index, &keys)?;
+                machines.nodes[index].environment.clone_from(&environment);
+                machines.nodes[index].launch()?;
             }
         }
         Ok(())
@@ -306,7 +372,7 @@ impl Site {
         self.check_processes()?;
         self.signal(Signal::SIGTERM)?;
 
-        for node in self.machines.nodes.iter_mut().filter(|node| node.process().is_some()) {
+        for node in self.machines.get_mut().nodes.iter_mut().filter(|node| node.process().is_some()) {
             let process = node.process_mut()?;
             wait::promptly(PATIENCE, || process.poll_exit().transpose())
                 .context("a node does not stop")??;
@@ -320,13 +386,13 @@ impl Site {
     pub(super) fn kill(&mut self, node: usize) -> Result<()> {
         self.note(&format!("kill -9 node {}", node + 1));
         self.check_processes()?;
-        self.machines.nodes[node].kill();
+        self.machines.get_mut().nodes[node].kill();
         Ok(())
     }
 
     /// Kills all nodes, and loses the volumes and the bucket of the mail.
     pub(super) fn destroy(&mut self) -> Result<()> {
-        for node in 0..self.nodes().len() {
+        for node in 0..self.settings.nodes {
             self.kill(node)?;
         }
 
@@ -344,17 +410,13 @@ impl Site {
         Ok(())
     }
 
-    fn processes(&self) -> impl Iterator<Item = &ServerProcess> {
-        self.nodes().iter().filter_map(Machine::process)
-    }
-
     /// Fails if a node has exited or panicked.
     pub(super) fn check_processes(&mut self) -> Result<()> {
-        self.machines.nodes.iter_mut().try_for_each(Machine::check_process)
+        self.machines.get_mut().nodes.iter_mut().try_for_each(Machine::check_process)
     }
 
-    fn console_node(&self) -> &Machine {
-        &self.nodes()[self.console]
+    fn console_node(&self) -> MappedRwLockReadGuard<'_, Machine> {
+        MappedRwLockReadGuard::map(self.nodes(), |nodes| &nodes[self.console])
     }
 
     /// Prepares `roost LINE`.
@@ -374,8 +436,32 @@ impl Site {
 
     /// Runs a command that must succeed, as a step of the history.
     pub(super) fn roost(&self, line: &str) -> Result<Value> {
+        self.roost_with(line, "")
+    }
+
+    /// Like [`Self::roost`], with standard input. The reply is `Null` if an [`Interruption`] has lost it.
+    pub(super) fn roost_with(&self, line: &str, input: &str) -> Result<Value> {
         self.journal.note(format_args!("  {}: roost {line}", self.console_node().name()));
-        self.console_node().insist(line)
+
+        let is_up = self.nodes().iter().all(|node| node.process().is_some());
+        let interruption = self.interruption.lock().take_if(|it| is_up && it.is_due(line));
+        let reply = match interruption {
+            Some(interruption) => interruption.run(self, line, input),
+            None => json_reply(line, &self.console_node().persist(line, input)?),
+        };
+        reply.with_context(|| format!("at {}", self.console_node().name()))
+    }
+
+    pub(super) fn interrupt_later(&self, interruption: Interruption) {
+        *self.interruption.lock() = Some(interruption);
+    }
+
+    pub(super) fn may_be_interrupted(&self) -> bool {
+        self.interruption.lock().is_some()
+    }
+
+    pub(super) fn cancel_interruption(&self) {
+        *self.interruption.lock() = None;
     }
 
     /// Runs a command that may be refused, as a step of the history.
@@ -406,6 +492,10 @@ impl Site {
         }
         Ok(())
     }
+}
+
+fn processes(nodes: &[Machine]) -> impl Iterator<Item = &ServerProcess> {
+    nodes.iter().filter_map(Machine::process)
 }
 
 /// The nodes of a site have their files in one directory, so that their state can be saved or lost as one volume.

@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use testkit::wait;
 
+use super::actions::remove_copies;
 use super::audit::{Exports, POLL_INTERVAL};
 use super::clients::TEXT_PREFIX;
 use super::model::{Account, MessageId};
@@ -29,6 +30,7 @@ pub(super) fn check(run: &mut Run) -> Result<()> {
     }
 
     run.audit_and_pause()?;
+    run.sites.iter().try_for_each(remove_copies)?;
     purge_later(run)?;
 
     for site in run.sites.iter().filter(|site| !site.settings.is_encrypted) {

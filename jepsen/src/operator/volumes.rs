@@ -7,10 +7,14 @@
 //! - The volumes are mounted from a site's start until it is stopped or destroyed. The operator then copies, replaces
 //!   and empties them as plain directories.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+use super::site::create_empty;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Volume {
@@ -33,19 +37,61 @@ impl Volume {
     }
 }
 
-/// Dropping it unmounts the volume.
-pub(super) struct Mount(PathBuf);
+/// A directory that is mounted on itself, or from a disk beside it. Dropping it leaves the plain directory.
+pub(super) struct Mount {
+    pub(super) point: PathBuf,
+    /// Where the files are once the mount has been away.
+    disk: Option<PathBuf>,
+}
 
 impl Mount {
-    pub(super) fn new(path: PathBuf) -> Result<Self> {
-        mount(Some(&path), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-            .with_context(|| format!("cannot mount {}", path.display()))?;
-        Ok(Self(path))
+    pub(super) fn new(point: PathBuf) -> Result<Self> {
+        bind(&point, &point)?;
+        Ok(Self { point, disk: None })
+    }
+
+    /// Leaves an empty mount point, in which the nodes may write.
+    pub(super) fn take_away(&mut self) -> Result<()> {
+        umount2(&self.point, MntFlags::MNT_DETACH)?;
+        if self.disk.is_none() {
+            let disk = self.point.with_added_extension("disk");
+            create_empty(&disk)?;
+            exchange(&self.point, &disk)?;
+            self.disk = Some(disk);
+        }
+        Ok(())
+    }
+
+    /// Fails if the mount would hide something.
+    pub(super) fn bring_back(&self) -> Result<()> {
+        let hidden = entries(&self.point);
+        ensure!(hidden.is_empty(), "mounted: a node has written {hidden:?} while the mount was away");
+        bind(self.disk.as_ref().context("the mount was not away")?, &self.point)
     }
 }
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        let _ends_with_the_namespace = umount2(&self.0, MntFlags::MNT_DETACH);
+        let _ends_with_the_namespace = umount2(&self.point, MntFlags::MNT_DETACH);
+        if let Some(disk) = &self.disk
+            && exchange(&self.point, disk).is_ok()
+        {
+            let _stays_if_it_has_files = fs::remove_dir(disk);
+        }
     }
+}
+
+pub(super) fn bind(source: &Path, point: &Path) -> Result<()> {
+    mount(Some(source), point, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+        .with_context(|| format!("cannot mount {}", point.display()))
+}
+
+/// A running node never finds either name missing.
+fn exchange(one: &Path, other: &Path) -> nix::Result<()> {
+    renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)
+}
+
+/// A directory that does not exist has none.
+pub(super) fn entries(directory: &Path) -> Vec<PathBuf> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }

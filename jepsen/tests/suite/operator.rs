@@ -35,6 +35,18 @@ fn an_operator_who_follows_the_manual_neither_loses_nor_exposes_mail() -> anyhow
 }
 
 #[test]
+fn each_command_has_an_action_or_a_reason() -> anyhow::Result<()> {
+    if let Some(why) = Kind::Roost.missing() {
+        testkit::skip(&why);
+        return Ok(());
+    }
+
+    let unlisted = operator::unlisted_commands()?;
+    assert!(unlisted.is_empty(), "give {unlisted:?} a row in jepsen/src/operator/commands.rs");
+    Ok(())
+}
+
+#[test]
 fn two_destroyed_sites_return_with_their_uids_from_a_backup_in_s3() -> anyhow::Result<()> {
     if testkit::storage::minio_program().is_none() {
         return Ok(());

@@ -120,7 +120,7 @@ fn reverse_mistake(
 ) -> Result<Step> {
     let Some(Target { person, site }) = target else { return Ok(Step::NotApplicable) };
     run.clients.insist(site, &person, Task::Append)?;
-    run.audit_and_pause()?;
+    run.audit_and_spare(person.id)?;
     let before = contents(run, site, &person)?;
 
     let remedy = mistake(&run.sites[site], &person.address())?;

@@ -26,7 +26,7 @@ pub(super) fn remove_old_directories(run: &mut Run) -> Result<Step> {
     if former.is_empty() {
         return Ok(Step::NotApplicable);
     }
-    run.audit_and_pause()?;
+    run.audit()?;
 
     let mut labels = BTreeSet::new();
     for name in former {
@@ -37,7 +37,7 @@ pub(super) fn remove_old_directories(run: &mut Run) -> Result<Step> {
     for site in &run.sites {
         let places = listed_places(site)?;
         for volume in site.mail_volumes() {
-            for directory in find_directories(&volume, &labels, DEPTH_MAX)? {
+            for directory in find_directories(&volume, &|name| labels.contains(name))? {
                 if !places.iter().any(|place| place.starts_with(&directory)) {
                     site.note(&format!("rm -rf {}", directory.display()));
                     fs::remove_dir_all(directory)?;
@@ -58,8 +58,12 @@ fn listed_places(site: &Site) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Finds the directories with one of these names, outside Roost's own.
-fn find_directories(parent: &Path, names: &BTreeSet<String>, depth: usize) -> Result<Vec<PathBuf>> {
+/// Finds the directories with a wanted name, outside Roost's own.
+pub(super) fn find_directories(volume: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Result<Vec<PathBuf>> {
+    find_below(volume, is_wanted, DEPTH_MAX)
+}
+
+fn find_below(parent: &Path, is_wanted: &dyn Fn(&str) -> bool, depth: usize) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(parent).into_iter().flatten() {
         let entry = entry?;
@@ -68,10 +72,10 @@ fn find_directories(parent: &Path, names: &BTreeSet<String>, depth: usize) -> Re
             continue;
         }
 
-        if names.contains(&name) {
+        if is_wanted(&name) {
             found.push(entry.path());
         } else if depth > 1 {
-            found.extend(find_directories(&entry.path(), names, depth - 1)?);
+            found.extend(find_below(&entry.path(), is_wanted, depth - 1)?);
         }
     }
     Ok(found)
@@ -84,7 +88,7 @@ pub(super) fn hand_back_and_adopt(run: &mut Run) -> Result<Step> {
         return Ok(Step::NotApplicable);
     };
     run.clients.insist(site, &person, Task::Append)?;
-    run.audit_and_pause()?;
+    run.audit_and_spare(person.id)?;
 
     let user = person.address();
     let format = FILE_FORMATS[run.rng.index(FILE_FORMATS.len())];

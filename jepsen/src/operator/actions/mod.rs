@@ -6,25 +6,36 @@
 
 mod access;
 mod backups;
+mod cloning;
 mod holds;
 mod homes;
+mod mail;
+mod mounts;
 mod old_state;
 mod outages;
 mod recovery;
 mod relocation;
 mod renames;
+mod shell;
 mod storage;
 mod switching;
 mod trial;
+mod upkeep;
 mod users;
+
+use std::sync::Arc;
 
 use anyhow::{Result, bail};
 
+use super::interruption::{self, FAULTS, Interruption};
 use super::run::{Outage, Run};
 pub(super) use outages::end_outage;
 pub(super) use recovery::Backup;
+pub(super) use shell::{COPY_EXTENSION, remove_copies};
 
 const DRAWS_MAX: usize = 1_000;
+/// One step in so many is interrupted.
+const STEPS_PER_INTERRUPTION: u64 = 2;
 
 pub(super) enum Step {
     Taken,
@@ -40,16 +51,18 @@ enum When {
     Parted,
     Cut,
     SeveralVolumes,
+    /// Connected, and with several volumes.
+    Mounts,
 }
 
-pub(super) struct Action {
-    pub(super) name: &'static str,
+struct Action {
+    name: &'static str,
     weight: usize,
     when: When,
     take: fn(&mut Run) -> Result<Step>,
 }
 
-pub(super) const ACTIONS: &[Action] = &[
+const ACTIONS: &[Action] = &[
     Action { name: "add", weight: 3, when: When::Always, take: users::add },
     Action { name: "recreate", weight: 12, when: When::Always, take: users::recreate },
     Action { name: "alias", weight: 2, when: When::Always, take: users::alias },
@@ -112,7 +125,29 @@ pub(super) const ACTIONS: &[Action] = &[
     Action { name: "kill", weight: 2, when: When::Always, take: outages::kill_node },
     Action { name: "audit", weight: 2, when: When::Connected, take: audit },
     Action { name: "audit-cut", weight: 2, when: When::Cut, take: audit_during_cut },
+    Action { name: "copy-home", weight: 3, when: When::Always, take: shell::copy_home },
+    Action { name: "link", weight: 3, when: When::Connected, take: shell::link_place },
+    Action { name: "rsync-home", weight: 8, when: When::Mounts, take: shell::rsync_home },
+    Action { name: "move-home", weight: 4, when: When::Mounts, take: shell::move_home },
+    Action { name: "rebuild", weight: 4, when: When::Connected, take: old_state::rebuild },
+    Action { name: "clone", weight: 6, when: When::Mounts, take: cloning::try_out_on_clone },
+    Action { name: "late-volume", weight: 4, when: When::Mounts, take: mounts::mount_volume_late },
+    Action { name: "late-home", weight: 4, when: When::Mounts, take: mounts::mount_home_late },
+    Action { name: "mount-again", weight: 2, when: When::Mounts, take: mounts::mount_again },
+    Action { name: "change-mount-point", weight: 3, when: When::Mounts, take: mounts::change_mount_point },
+    Action { name: "revoke-password", weight: 2, when: When::Always, take: access::revoke_app_password },
+    Action { name: "share-briefly", weight: 1, when: When::Connected, take: access::share_briefly },
+    Action { name: "filter", weight: 2, when: When::Connected, take: mail::filter },
+    Action { name: "sort", weight: 2, when: When::Connected, take: mail::sort },
+    Action { name: "edit-mailbox", weight: 3, when: When::Connected, take: mail::edit_mailbox },
+    Action { name: "tend-account", weight: 4, when: When::Connected, take: upkeep::tend_account },
+    Action { name: "tend-cluster", weight: 5, when: When::Connected, take: upkeep::tend_cluster },
 ];
+
+/// What `--actions` accepts.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    ACTIONS.iter().map(|action| action.name).chain(FAULTS.map(|(name, _)| name))
+}
 
 /// Starts the sites, with their first people.
 pub(super) fn populate(run: &mut Run) -> Result<()> {
@@ -123,6 +158,9 @@ pub(super) fn populate(run: &mut Run) -> Result<()> {
 
 /// Takes a random action, out of those in `only` if it has any.
 pub(super) fn take_one(run: &mut Run, step: u64, only: &[String]) -> Result<()> {
+    let is_allowed = |name: &str| only.is_empty() || only.iter().any(|allowed| allowed == name);
+    let has_volumes = run.sites.iter().all(|site| !site.settings.further_volumes.is_empty());
+
     let mut lots = Vec::new();
     for action in ACTIONS {
         let is_possible = match action.when {
@@ -130,26 +168,46 @@ pub(super) fn take_one(run: &mut Run, step: u64, only: &[String]) -> Result<()> 
             When::Connected => run.outage.is_none(),
             When::Parted => run.outage.is_some(),
             When::Cut => run.outage == Some(Outage::Cut),
-            When::SeveralVolumes => run.sites.iter().all(|site| !site.settings.further_volumes.is_empty()),
+            When::SeveralVolumes => has_volumes,
+            When::Mounts => has_volumes && run.outage.is_none(),
         };
-        if is_possible && (only.is_empty() || only.iter().any(|name| name == action.name)) {
+        if is_possible && is_allowed(action.name) {
             lots.extend(std::iter::repeat_n(action, action.weight));
         }
     }
 
     for site in &mut run.sites {
-        site.console = run.rng.index(site.nodes().len());
+        site.console = run.rng.index(site.settings.nodes);
     }
 
+    plan_interruption(run, is_allowed);
+
+    let tasks_before = run.clients.tasks_tried();
     for _ in 0..DRAWS_MAX {
         if let Some(action) = run.rng.pick(&lots)
             && let Step::Taken = (action.take)(run)?
         {
-            run.journal.note(format_args!("step {step} is done: {}", action.name));
+            run.sites[0].cancel_interruption();
+            run.clients.focus_on(None);
+            let tasks = run.clients.tasks_tried() - tasks_before;
+            run.journal
+                .note(format_args!("step {step} is done: {}, beside {tasks} tasks of clients", action.name));
             return Ok(());
         }
     }
     bail!("none of the chosen actions is possible in step {step}")
+}
+
+/// No node is killed while a site may have missed a deletion. Without its peer, it would serve the name by what it knows.
+fn plan_interruption(run: &mut Run, is_allowed: impl Fn(&str) -> bool) {
+    let rng = &mut run.interruptions_rng;
+    let faults: Vec<_> = FAULTS.into_iter().filter(|(name, _)| is_allowed(name)).collect();
+    let Some((_, fault)) = rng.pick(&faults) else { return };
+
+    let interruption = Interruption::pick(rng, *fault, Arc::clone(&run.clients));
+    if rng.once_in(STEPS_PER_INTERRUPTION) && !run.has_pending_site && interruption::is_possible() {
+        run.sites[0].interrupt_later(interruption);
+    }
 }
 
 fn audit(run: &mut Run) -> Result<Step> {

@@ -1,4 +1,4 @@
-//! The machines of a site go back to a snapshot, and the mail volume does not (`docs/recover/lost-state.md`).
+//! The machines of a site lose their state or go back to a snapshot, and the mail volume stays (`docs/recover/lost-state.md`).
 //!
 //! The link is cut meanwhile. The peer would otherwise send the lost mail again, and hide the loss.
 
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
 use super::recovery::replace_with_copy;
-use super::{Step, outages};
+use super::{Step, outages, shell};
 use crate::operator::clients::{Mailboxes, Task};
 use crate::operator::disaster::check_new_uids;
 use crate::operator::model::Person;
@@ -14,19 +14,61 @@ use crate::operator::run::Run;
 use crate::operator::site::{SITE_NAMES, SITES, Site, SiteId, Start};
 
 pub(super) fn revert(run: &mut Run) -> Result<Step> {
-    let any_site = run.pick_active_site();
-    let id = SITES.into_iter().find(|site| run.sites[*site].nodes().len() > 1).unwrap_or(any_site);
-    run.audit_and_pause()?;
-    outages::part(run)?;
+    let id = pick_site(run);
+    part_from_clients(run, id)?;
 
     let state = run.sites[id].dir.join("state");
     let snapshot = state.with_extension("snapshot");
-    let site = &mut run.sites[id];
+    let site = &run.sites[id];
     site.note("take a snapshot of the running machines");
     site.signal(Signal::SIGSTOP)?;
     replace_with_copy(&snapshot, &state)?;
     site.signal(Signal::SIGCONT)?;
 
+    outlive(run, id, |site| {
+        site.note("go back to the snapshot");
+        site.may_need_claim = true;
+        replace_with_copy(&state, &snapshot)?;
+        start_or_rebuild(site)
+    })
+}
+
+/// All nodes lose their state. There may be an old copy of a home.
+pub(super) fn rebuild(run: &mut Run) -> Result<Step> {
+    let id = pick_site(run);
+    if run.rng.once_in(2) {
+        shell::copy_home_at(run, id)?;
+    }
+    rebuild_at(run, id)
+}
+
+pub(super) fn rebuild_at(run: &mut Run, id: SiteId) -> Result<Step> {
+    if !run.is_active(id) {
+        return Ok(Step::NotApplicable);
+    }
+    part_from_clients(run, id)?;
+
+    outlive(run, id, |site| {
+        site.rebuild_state()?;
+        site.start()
+    })
+}
+
+/// A cluster depends most on its state.
+fn pick_site(run: &mut Run) -> SiteId {
+    let any_site = run.pick_active_site();
+    SITES.into_iter().find(|site| run.sites[*site].nodes().len() > 1).unwrap_or(any_site)
+}
+
+/// The background clients go on at the other site.
+fn part_from_clients(run: &mut Run, id: SiteId) -> Result<()> {
+    run.audit_and_pause()?;
+    outages::part(run)?;
+    run.clients.work_except(&[id], &[])
+}
+
+/// The users work, the site stops, and `restart` starts it with other state. Mail and UIDs must stay.
+fn outlive(run: &mut Run, id: SiteId, restart: impl FnOnce(&mut Site) -> Result<()>) -> Result<Step> {
     let mut people = run.clients.users_at(id);
     people.retain(|person| !person.needs_confirmation);
     let mut seen = Vec::new();
@@ -37,11 +79,8 @@ pub(super) fn revert(run: &mut Run) -> Result<Step> {
         seen.push(run.clients.mailboxes(id, person)?);
     }
 
-    let site = &mut run.sites[id];
-    site.stop()?;
-    site.note("go back to the snapshot");
-    replace_with_copy(&state, &snapshot)?;
-    start_or_rebuild(site)?;
+    run.sites[id].stop()?;
+    restart(&mut run.sites[id])?;
 
     for (person, seen) in people.iter().zip(&seen) {
         check_kept(run, id, person, seen)?;

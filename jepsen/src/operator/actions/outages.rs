@@ -105,7 +105,7 @@ pub(super) fn kill_node(run: &mut Run) -> Result<Step> {
 
     let site = run.pick_running_site();
     let site = &mut run.sites[site];
-    site.kill(run.rng.index(site.nodes().len()))?;
+    site.kill(run.rng.index(site.settings.nodes))?;
     site.start()?;
     Ok(Step::Taken)
 }

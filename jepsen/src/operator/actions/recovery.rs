@@ -1,6 +1,6 @@
 //! Copies of whole volumes, resets and repairs (`docs/recover/`).
 //!
-//! Mail that has not replicated is lost with its volume. So data is destroyed only after an audit, while the clients pause.
+//! Mail that has not replicated is lost with its volume. So data is destroyed only after an audit, while the clients leave it alone.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::{Step, outages, users};
+use super::{Step, outages, shell, users};
 use crate::operator::clients::Task;
 use crate::operator::run::{Run, Target};
 use crate::operator::site::{SITE_NAMES, Site, SiteId, other};
@@ -45,7 +45,9 @@ pub(super) fn restore_site(run: &mut Run) -> Result<Step> {
     run.model().lose_deleted_accounts();
     let site = &mut run.sites[backup.site];
     site.stop()?;
+    run.clients.work_except(&[backup.site], &[])?;
     site.note("restore the volumes");
+    site.may_need_claim = true;
     for volume in volumes_and_bucket(site) {
         replace_with_copy(&volume.live, &volume.backup)?;
     }
@@ -106,7 +108,10 @@ fn refill(run: &mut Run, site: SiteId) -> Result<Step> {
 /// Removes a home and its store by mistake, and refills them from the peer.
 pub(super) fn repair_home(run: &mut Run) -> Result<Step> {
     let Some(Target { person, site }) = run.pick_target(|_| true) else { return Ok(Step::NotApplicable) };
-    run.audit_and_pause()?;
+    if shell::has_link(&run.sites[site], &person)? {
+        return Ok(Step::NotApplicable);
+    }
+    run.audit_and_spare(person.id)?;
 
     run.sites[site].remove_places(&person.address(), &["home", "store"])?;
     run.clients.resume();

@@ -108,7 +108,7 @@ impl Rename {
             return self.relocate(run, &SITES);
         }
 
-        run.clients.pause()?;
+        run.clients.work_except(&[], &[self.person.id])?;
         self.rename_user(run, &[other(late)])?;
         self.relocate(run, &[other(late)])?;
         if self.person.is_user_at(late) {

@@ -34,8 +34,7 @@ fn sites_with_dovecot(run: &Run) -> Vec<SiteId> {
 /// Hands all users back. Dovecot must show what Roost showed, and Roost afterwards what Dovecot showed.
 pub(super) fn go_back(run: &mut Run) -> Result<Step> {
     let Some(site) = pick_site_to_leave(run) else { return Ok(Step::NotApplicable) };
-    run.audit_and_pause()?;
-    let people = run.clients.users_at(site);
+    let people = audit_and_leave(run, site)?;
     let before: Vec<_> =
         people.iter().map(|person| run.clients.mailboxes(site, person)).collect::<Result<_>>()?;
 
@@ -55,15 +54,26 @@ pub(super) fn go_back(run: &mut Run) -> Result<Step> {
 /// Starts Dovecot on whatever stores it finds, without a hand-back. Roost must afterwards have the mail of both servers.
 pub(super) fn start_dovecot(run: &mut Run) -> Result<Step> {
     let Some(site) = pick_site_to_leave(run) else { return Ok(Step::NotApplicable) };
-    run.audit_and_pause()?;
-
-    let people = run.clients.users_at(site);
+    let people = audit_and_leave(run, site)?;
     run.sites[site].stop()?;
     run.sites[site].with_dovecot(|| work_with_dovecot(run, site, &people))?;
 
     switch_again(run, site)?;
     run.audit()?;
     Ok(Step::Taken)
+}
+
+/// Returns the people who will use Dovecot. One of several goes on working at the other site instead.
+fn audit_and_leave(run: &mut Run, site: SiteId) -> Result<Vec<Person>> {
+    run.audit_and_pause()?;
+    let mut people = run.clients.users_at(site);
+    if people.len() > 1 {
+        people.pop();
+    }
+
+    let spared: Vec<_> = people.iter().map(|person| person.id).collect();
+    run.clients.work_except(&[site], &spared)?;
+    Ok(people)
 }
 
 /// A hold or a retention rule forbids a hand-back, and Dovecot gets only one key.

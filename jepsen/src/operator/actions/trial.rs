@@ -35,6 +35,7 @@ pub(super) fn purge_on_copy(run: &mut Run) -> Result<Step> {
     }
     run.audit_and_pause()?;
     outages::part(run)?;
+    run.clients.work_except(&[id], &[])?;
 
     let site = &mut run.sites[id];
     site.stop()?;
@@ -46,7 +47,7 @@ pub(super) fn purge_on_copy(run: &mut Run) -> Result<Step> {
     run_copy(site)?;
     let after = objects(&prefix)?;
     let deleted: Vec<_> = before.difference(&after).collect();
-    ensure!(deleted.is_empty(), "lost: a copy of {} has deleted {deleted:?}", site.name());
+    ensure!(deleted.is_empty(), "copy: a copy of {} has deleted {deleted:?}", site.name());
 
     site.start()?;
     outages::end_outage(run)?;

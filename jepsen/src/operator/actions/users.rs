@@ -5,7 +5,7 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::Step;
+use super::{Step, shell};
 use crate::operator::clients::Task;
 use crate::operator::model::{Account, Person, PersonId, address};
 use crate::operator::names::{FreeName, Leftover};
@@ -192,7 +192,7 @@ pub(super) fn delete_now(run: &mut Run) -> Result<Step> {
 
 pub(super) fn undelete(run: &mut Run) -> Result<Step> {
     let Some(person) = pick_deleted(run) else { return Ok(Step::NotApplicable) };
-    run.audit_and_pause()?;
+    run.audit_and_spare(person.id)?;
     run.names.freed.retain(|free| free.name != person.name);
 
     let site = run.pick_active_site();
@@ -223,6 +223,10 @@ pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
     else {
         return Ok(Step::NotApplicable);
     };
+
+    if shell::has_link(&run.sites[site], &person)? {
+        return Ok(Step::NotApplicable);
+    }
 
     run.sites[site].remove_places(&person.address(), &["home"])?;
     delete_at(run, &person, site)?;
@@ -279,7 +283,8 @@ fn delete_with(
 }
 
 pub(super) fn free_name(run: &mut Run, person: &Person, site: SiteId, reply: &Value, leftover: Leftover) {
-    let is_pending = reply["pending_sites"].as_array().is_some_and(|sites| !sites.is_empty());
+    let is_pending =
+        reply.is_null() || reply["pending_sites"].as_array().is_some_and(|sites| !sites.is_empty());
     run.has_pending_site |= is_pending;
 
     // A domain's command would also reach the accounts that its former users have left.

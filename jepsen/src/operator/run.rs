@@ -194,6 +194,15 @@ impl Run {
         Ok(())
     }
 
+    /// Lets the background clients work at the other site only. They spare `semi-require`, whose refusals would keep the
+    /// verdict unwell for half a minute.
+    pub(super) fn work_away_from(&self, site: SiteId) -> Result<()> {
+        let people = self.model().people.clone();
+        let spared: Vec<_> =
+            people.iter().filter(|person| person.needs_confirmation).map(|person| person.id).collect();
+        self.clients.work_except(&[site], &spared)
+    }
+
     /// Call it before the sites are parted. A site without a peer serves a name by what it knows.
     pub(super) fn wait_for_pending_site(&mut self) -> Result<()> {
         if self.has_pending_site && self.outage.is_none() {

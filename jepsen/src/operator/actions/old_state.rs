@@ -33,11 +33,12 @@ pub(super) fn revert(run: &mut Run) -> Result<Step> {
     })
 }
 
-/// All nodes lose their state. There may be an old copy of a home.
+/// All nodes lose their state. There may be old copies of the homes.
 pub(super) fn rebuild(run: &mut Run) -> Result<Step> {
     let id = pick_site(run);
-    if run.rng.once_in(2) {
-        shell::copy_home_at(run, id)?;
+    if !run.rng.once_in(4) {
+        run.audit()?;
+        run.clients.users_at(id).iter().try_for_each(|person| shell::copy_home_of(run, id, person))?;
     }
     rebuild_at(run, id)
 }
@@ -64,7 +65,7 @@ fn pick_site(run: &mut Run) -> SiteId {
 fn part_from_clients(run: &mut Run, id: SiteId) -> Result<()> {
     run.audit_and_pause()?;
     outages::part(run)?;
-    run.clients.work_except(&[id], &[])
+    run.work_away_from(id)
 }
 
 /// The users work, the site stops, and `restart` starts it with other state. Mail and UIDs must stay.

@@ -43,9 +43,10 @@ pub(super) fn restore_site(run: &mut Run) -> Result<Step> {
     run.audit_and_pause()?;
 
     run.model().lose_deleted_accounts();
+    run.sites[backup.site].stop()?;
+    run.work_away_from(backup.site)?;
+
     let site = &mut run.sites[backup.site];
-    site.stop()?;
-    run.clients.work_except(&[backup.site], &[])?;
     site.note("restore the volumes");
     site.may_need_claim = true;
     for volume in volumes_and_bucket(site) {

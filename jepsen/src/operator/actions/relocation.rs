@@ -26,11 +26,14 @@ use crate::operator::volumes::{Volume, entries};
 
 const DOCUMENTS: &str = "documents";
 const DOCUMENT_COUNT: u8 = 48;
-const BATCHES_MAX: u64 = 3;
+/// Most moves get all of them. By then, Roost has not touched a folder that was filled before the move for two passes.
+const BATCHES_MAX: u64 = 5;
 const DOCUMENT_BYTES: usize = 32 << 10;
 const RATE_MIB_PER_S: u32 = 1;
 /// The start of the name under which a copy grows in the new home.
 const STAGING_PREFIX: &str = "..roost-move-";
+/// The copy itself is in this directory below it.
+const STAGED: &str = "files";
 /// An earlier account's files stay in such a directory until they expire, which the `space` check requires.
 const DELETED_PREFIX: &str = "roost-deleted-";
 /// The last steps of a move take milliseconds.
@@ -87,7 +90,7 @@ pub(super) fn relocate(run: &mut Run) -> Result<Step> {
             planned.file(run, &mut shelf, filing)?;
         }
     }
-    let last_batch = run.rng.between(0, BATCHES_MAX).min(BATCHES_MAX - 1);
+    let last_batch = if run.rng.once_in(2) { BATCHES_MAX - 1 } else { run.rng.below(BATCHES_MAX) };
     let mut batch = Some(0).filter(|_| is_active);
 
     let site = &run.sites[planned.site];
@@ -189,8 +192,9 @@ impl Move {
     fn is_copying(&self, batch: u64) -> bool {
         let mut stagings = entries(&self.to);
         stagings.retain(|path| is_staging(path));
-        let has_document =
-            |number: &u8| stagings.iter().any(|staging| document(staging, batch, *number).exists());
+        let has_document = |number: &u8| {
+            stagings.iter().any(|staging| document(&staging.join(STAGED), batch, *number).exists())
+        };
         (1..=usize::from(DOCUMENT_COUNT / 2)).contains(&(0..DOCUMENT_COUNT).filter(has_document).count())
     }
 

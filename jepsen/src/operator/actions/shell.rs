@@ -26,23 +26,23 @@ const RSYNC: &str = "/usr/bin/rsync";
 /// Leaves a copy of a home beside it. The user goes on working, so the copy is soon out of date.
 pub(super) fn copy_home(run: &mut Run) -> Result<Step> {
     let site = run.pick_running_site();
-    copy_home_at(run, site)
+    let Some(person) = run.pick_settled_user(site) else { return Ok(Step::NotApplicable) };
+    copy_home_of(run, site, &person)?;
+    Ok(Step::Taken)
 }
 
-pub(super) fn copy_home_at(run: &mut Run, id: SiteId) -> Result<Step> {
-    let Some(person) = run.pick_settled_user(id) else { return Ok(Step::NotApplicable) };
-    run.clients.insist(id, &person, Task::Read)?;
+pub(super) fn copy_home_of(run: &Run, id: SiteId, person: &Person) -> Result<()> {
+    run.clients.insist(id, person, Task::Read)?;
 
     let site = &run.sites[id];
-    let home = home_of(site, &person)?.directory();
+    let home = home_of(site, person)?.directory();
     let copy = home.with_added_extension(COPY_EXTENSION);
     // It fails if a file is renamed meanwhile.
     let copy_once = || {
         remove(site, &copy).ok()?;
         shell(site, Command::new("cp").arg("-a").arg(home.join(".")).arg(&copy)).ok()
     };
-    wait::until(PATIENCE, copy_once).context("cannot copy the home")?;
-    Ok(Step::Taken)
+    wait::until(PATIENCE, copy_once).context("cannot copy the home")
 }
 
 pub(in crate::operator) fn remove_copies(site: &Site) -> Result<()> {

@@ -35,7 +35,7 @@ pub(super) fn purge_on_copy(run: &mut Run) -> Result<Step> {
     }
     run.audit_and_pause()?;
     outages::part(run)?;
-    run.clients.work_except(&[id], &[])?;
+    run.work_away_from(id)?;
 
     let site = &mut run.sites[id];
     site.stop()?;

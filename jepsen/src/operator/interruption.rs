@@ -17,12 +17,12 @@ use nix::sys::signal::Signal;
 use nix::unistd::geteuid;
 use serde_json::Value;
 use testkit::program::{ProgramOutput, run_with};
-use testkit::site::{EXIT_TRY_AGAIN, json_reply};
+use testkit::site::EXIT_TRY_AGAIN;
 use testkit::wait;
 
 use super::clients::Clients;
 use super::commands;
-use super::site::{PATIENCE, Site};
+use super::site::{PATIENCE, Site, reply};
 use crate::rng::SeedRng;
 
 const STRACE: &str = "/usr/bin/strace";
@@ -126,7 +126,7 @@ impl Interruption {
                 site.note(&format!("{:?} node {} after {call}", self.fault, node + 1));
                 node
             });
-            let reply = match struck {
+            let outcome = match struck {
                 Some(node) => Some(self.strike(site, node, tracers, line, input)?),
                 None => {
                     drop(tracers);
@@ -134,22 +134,22 @@ impl Interruption {
                 }
             };
             let output = running.join().map_err(|_| anyhow!("the command's thread has panicked"))??;
-            anyhow::Ok((reply, output))
+            anyhow::Ok((outcome, output))
         })?;
 
         let may_be_done = struck.is_some();
         match struck {
-            Some(Some(reply)) => return Ok(reply),
+            Some(Some(value)) => return Ok(value),
             Some(None) => {}
             None => site.interrupt_later(self),
         }
         if output.status.success() || !(may_be_done || output.status.code() == Some(EXIT_TRY_AGAIN)) {
-            return json_reply(line, &output);
+            return reply(line, &output);
         }
 
         site.note(&format!("the command ends with {}, and is repeated", output.status));
         let repeated = site.nodes()[site.console].persist(line, input)?;
-        if may_be_done { reply_to_repeat(line, &repeated) } else { json_reply(line, &repeated) }
+        if may_be_done { reply_to_repeat(line, &repeated) } else { reply(line, &repeated) }
     }
 
     /// Returns the reply of another node, if that has carried out the command.
@@ -193,7 +193,7 @@ fn reply_to_repeat(line: &str, output: &ProgramOutput) -> Result<Value> {
     if is_refused && ONCE_ONLY.iter().any(|command| line.starts_with(command)) {
         return Ok(Value::Null);
     }
-    json_reply(line, output).context("after an interruption")
+    reply(line, output).context("after an interruption")
 }
 
 /// Dropping it lets the node go on.

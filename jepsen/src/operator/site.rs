@@ -445,11 +445,11 @@ impl Site {
 
         let is_up = self.nodes().iter().all(|node| node.process().is_some());
         let interruption = self.interruption.lock().take_if(|it| is_up && it.is_due(line));
-        let reply = match interruption {
+        let outcome = match interruption {
             Some(interruption) => interruption.run(self, line, input),
-            None => json_reply(line, &self.console_node().persist(line, input)?),
+            None => reply(line, &self.console_node().persist(line, input)?),
         };
-        reply.with_context(|| format!("at {}", self.console_node().name()))
+        outcome.with_context(|| format!("at {}", self.console_node().name()))
     }
 
     pub(super) fn interrupt_later(&self, interruption: Interruption) {
@@ -492,6 +492,11 @@ impl Site {
         }
         Ok(())
     }
+}
+
+/// What a command has printed. `roost deliver` prints nothing, as MTAs expect.
+pub(super) fn reply(line: &str, output: &ProgramOutput) -> Result<Value> {
+    if line.starts_with("deliver ") && output.status.success() { Ok(Value::Null) } else { json_reply(line, output) }
 }
 
 fn processes(nodes: &[Machine]) -> impl Iterator<Item = &ServerProcess> {

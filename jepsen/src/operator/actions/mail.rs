@@ -48,9 +48,10 @@ pub(super) fn sort(run: &mut Run) -> Result<Step> {
     Ok(Step::Taken)
 }
 
-/// Fills and renames a mailbox. Then removes it or its message, and brings that back.
+/// Fills and renames a mailbox. Under a hold or a retention rule, it then removes it or its message, and brings that back.
 pub(super) fn edit_mailbox(run: &mut Run) -> Result<Step> {
-    let Some(target) = pick_user(run) else { return Ok(Step::NotApplicable) };
+    let protected = run.pick_target(|person| !person.has_left && person.is_settled() && person.is_protected());
+    let Some(target) = protected.or_else(|| pick_user(run)) else { return Ok(Step::NotApplicable) };
     let user = target.person.address();
     let first = format!("Case-{}", run.names.fresh());
     let second = format!("{first}-closed");
@@ -62,6 +63,9 @@ pub(super) fn edit_mailbox(run: &mut Run) -> Result<Step> {
     site.roost(&format!("mailbox unsubscribe {user} {first}"))?;
     site.roost(&format!("mailbox rename {user} {first} {second}"))?;
 
+    if !target.person.is_protected() {
+        return Ok(Step::Taken);
+    }
     if run.rng.once_in(2) {
         site.roost(&format!("mailbox delete {user} {second}"))?;
         site.roost(&format!("mailbox undelete {user} {second}"))?;

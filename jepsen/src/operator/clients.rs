@@ -29,6 +29,24 @@ pub(super) const FOLDER: &str = "Projects";
 /// Each line of a message has its number after this.
 pub(super) const TEXT_PREFIX: &str = "This is message ";
 pub(super) const THINK_TIME: Duration = Duration::from_millis(100);
+/// The tasks that follow the start of a command without a pause.
+const RUSH_TASKS: usize = 6;
+
+/// Makes the background clients hurry. Most commands would otherwise end while they think.
+#[derive(Clone, Default)]
+pub(super) struct Rush(Arc<AtomicUsize>);
+
+impl Rush {
+    pub(super) fn begin(&self) {
+        self.0.store(RUSH_TASKS, Ordering::Relaxed);
+    }
+
+    fn think(&self) {
+        let take_task =
+            || self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).ok();
+        wait::promptly(THINK_TIME, take_task);
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Task {
@@ -119,6 +137,7 @@ impl Clients {
         model: Model,
         ports: [Vec<Ports>; 2],
         verdicts: VerdictChecker,
+        rush: &Rush,
         journal: Journal,
     ) -> Arc<Self> {
         let clients = Arc::new(Self {
@@ -136,9 +155,10 @@ impl Clients {
         for site in SITES {
             let clients = Arc::downgrade(&clients);
             let mut rng = SeedRng::substream(seed, 1 + site as u64);
+            let rush = rush.clone();
             std::thread::spawn(move || {
                 while Weak::upgrade(&clients).map(|clients| clients.work(site, &mut rng)).is_some() {
-                    std::thread::sleep(THINK_TIME);
+                    rush.think();
                 }
             });
         }

@@ -80,6 +80,7 @@ impl Run {
                 Model::new(settings.sites[0].rules),
                 ports,
                 verdict_checker(&sites),
+                &sites[0].rush,
                 Journal::create(&dir.join("clients.log"))?,
             ),
             sites,

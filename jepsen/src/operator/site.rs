@@ -26,6 +26,8 @@ use testkit::socket::Endpoint;
 use testkit::storage::{P256, bucket_keys, encryption_keys};
 use testkit::wait;
 
+use super::clients::Rush;
+use super::commands;
 use super::dovecot::Imported;
 use super::interruption::Interruption;
 use super::journal::Journal;
@@ -79,6 +81,8 @@ pub(super) struct Site {
     pub(super) deletes_missing_homes: bool,
     /// Whether the operator has replaced its files since the last audit. Only then may it take itself for a copy.
     pub(super) may_need_claim: bool,
+    /// Both sites have the same.
+    pub(super) rush: Rush,
     /// What the next command at either site will meet.
     interruption: Arc<Mutex<Option<Interruption>>>,
     /// One in front of each node.
@@ -114,6 +118,7 @@ impl Site {
         let [a, b] = SITES.map(|id| Self::create(id, settings[id], sites.remove(0), journal.clone()));
         let (a, mut b) = (a?, b?);
         b.interruption = Arc::clone(&a.interruption);
+        b.rush = a.rush.clone();
         Ok([a, b])
     }
 
@@ -131,6 +136,7 @@ impl Site {
             mounted_twice: None,
             deletes_missing_homes: false,
             may_need_claim: false,
+            rush: Rush::default(),
             interruption: Arc::default(),
             proxies,
             console: 0,
@@ -447,7 +453,12 @@ impl Site {
         let interruption = self.interruption.lock().take_if(|it| is_up && it.is_due(line));
         let outcome = match interruption {
             Some(interruption) => interruption.run(self, line, input),
-            None => reply(line, &self.console_node().persist(line, input)?),
+            None => {
+                if commands::changes_state(line) {
+                    self.rush.begin();
+                }
+                reply(line, &self.console_node().persist(line, input)?)
+            }
         };
         outcome.with_context(|| format!("at {}", self.console_node().name()))
     }
@@ -496,7 +507,11 @@ impl Site {
 
 /// What a command has printed. `roost deliver` prints nothing, as MTAs expect.
 pub(super) fn reply(line: &str, output: &ProgramOutput) -> Result<Value> {
-    if line.starts_with("deliver ") && output.status.success() { Ok(Value::Null) } else { json_reply(line, output) }
+    if line.starts_with("deliver ") && output.status.success() {
+        Ok(Value::Null)
+    } else {
+        json_reply(line, output)
+    }
 }
 
 fn processes(nodes: &[Machine]) -> impl Iterator<Item = &ServerProcess> {

@@ -37,7 +37,7 @@ impl Volume {
     }
 }
 
-/// A directory that is mounted on itself, or from a disk beside it. Dropping it leaves the plain directory.
+/// A directory that is mounted on itself, or from another that stands for its disk. Dropping it leaves the plain directory.
 pub(super) struct Mount {
     pub(super) point: PathBuf,
     /// Where the files are once the mount has been away.
@@ -50,13 +50,18 @@ impl Mount {
         Ok(Self { point, disk: None })
     }
 
+    /// Moves a plain directory's files to `disk`, on the same mount. It is away until it is brought back.
+    pub(super) fn on_disk(point: PathBuf, disk: PathBuf) -> Result<Self> {
+        move_to_disk(&point, &disk)?;
+        Ok(Self { point, disk: Some(disk) })
+    }
+
     /// Leaves an empty mount point, in which the nodes may write.
     pub(super) fn take_away(&mut self) -> Result<()> {
         umount2(&self.point, MntFlags::MNT_DETACH)?;
         if self.disk.is_none() {
             let disk = self.point.with_added_extension("disk");
-            create_empty(&disk)?;
-            exchange(&self.point, &disk)?;
+            move_to_disk(&self.point, &disk)?;
             self.disk = Some(disk);
         }
         Ok(())
@@ -84,6 +89,11 @@ impl Drop for Mount {
 pub(super) fn bind(source: &Path, point: &Path) -> Result<()> {
     mount(Some(source), point, None::<&str>, MsFlags::MS_BIND, None::<&str>)
         .with_context(|| format!("cannot mount {}", point.display()))
+}
+
+fn move_to_disk(point: &Path, disk: &Path) -> Result<()> {
+    create_empty(disk)?;
+    Ok(exchange(point, disk)?)
 }
 
 /// A running node never finds either name missing.

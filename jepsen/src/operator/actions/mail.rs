@@ -50,7 +50,8 @@ pub(super) fn sort(run: &mut Run) -> Result<Step> {
 
 /// Fills and renames a mailbox. Under a hold or a retention rule, it then removes it or its message, and brings that back.
 pub(super) fn edit_mailbox(run: &mut Run) -> Result<Step> {
-    let protected = run.pick_target(|person| !person.has_left && person.is_settled() && person.is_protected());
+    let protected =
+        run.pick_target(|person| !person.has_left && person.is_settled() && person.is_protected());
     let Some(target) = protected.or_else(|| pick_user(run)) else { return Ok(Step::NotApplicable) };
     let user = target.person.address();
     let first = format!("Case-{}", run.names.fresh());

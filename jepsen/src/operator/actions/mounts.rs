@@ -61,9 +61,11 @@ pub(super) fn mount_home_late(run: &mut Run) -> Result<Step> {
 fn stop_and_mount(run: &mut Run, id: SiteId, home: &Path) -> Result<usize> {
     let site = &mut run.sites[id];
     site.stop()?;
+    let mount = Mount::on_disk(home.to_owned(), site.dir.join("home.disk"))?;
     site.mount_volumes()?;
     site.note(&format!("mount {}", home.display()));
-    site.mounts.push(Mount::new(home.to_owned())?);
+    mount.bring_back()?;
+    site.mounts.push(mount);
     Ok(site.mounts.len() - 1)
 }
 

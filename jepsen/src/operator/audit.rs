@@ -53,6 +53,7 @@ impl Run {
 
     /// Both sites have everything until the clients are resumed.
     pub(super) fn audit_and_pause(&mut self) -> Result<()> {
+        self.sites[0].rush.wait_for_end();
         self.journal.note("  audit");
         self.clients.pause()?;
 

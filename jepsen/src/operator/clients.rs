@@ -29,7 +29,7 @@ pub(super) const FOLDER: &str = "Projects";
 /// Each line of a message has its number after this.
 pub(super) const TEXT_PREFIX: &str = "This is message ";
 pub(super) const THINK_TIME: Duration = Duration::from_millis(100);
-/// The tasks that follow the start of a command without a pause.
+/// The tasks that follow the start of a command or of a site without a pause.
 const RUSH_TASKS: usize = 6;
 
 /// Makes the background clients hurry. Most commands would otherwise end while they think.
@@ -39,6 +39,10 @@ pub(super) struct Rush(Arc<AtomicUsize>);
 impl Rush {
     pub(super) fn begin(&self) {
         self.0.store(RUSH_TASKS, Ordering::Relaxed);
+    }
+
+    pub(super) fn wait_for_end(&self) {
+        wait::promptly(PATIENCE, || (self.0.load(Ordering::Relaxed) == 0).then_some(()));
     }
 
     fn think(&self) {
@@ -82,6 +86,8 @@ const TASKS: [Task; 14] = [
     Task::File(Filing::Replace),
     Task::File(Filing::Delete),
 ];
+
+const STANDBY_TASKS: [Task; 4] = [Task::Deliver, Task::DeliverToAlias, Task::Read, Task::SyncByJmap];
 
 /// A mailbox as a client caches it.
 #[derive(Debug, PartialEq, Eq)]
@@ -138,6 +144,7 @@ impl Clients {
         ports: [Vec<Ports>; 2],
         verdicts: VerdictChecker,
         rush: &Rush,
+        standby: Option<SiteId>,
         journal: Journal,
     ) -> Arc<Self> {
         let clients = Arc::new(Self {
@@ -155,9 +162,14 @@ impl Clients {
         for site in SITES {
             let clients = Arc::downgrade(&clients);
             let mut rng = SeedRng::substream(seed, 1 + site as u64);
-            let rush = rush.clone();
+            // Many refused changes would keep a standby's verdict unwell for half a minute.
+            let (tasks, rush) = if standby == Some(site) {
+                (&STANDBY_TASKS[..], Rush::default())
+            } else {
+                (&TASKS[..], rush.clone())
+            };
             std::thread::spawn(move || {
-                while Weak::upgrade(&clients).map(|clients| clients.work(site, &mut rng)).is_some() {
+                while Weak::upgrade(&clients).map(|clients| clients.work(site, tasks, &mut rng)).is_some() {
                     rush.think();
                 }
             });
@@ -165,7 +177,7 @@ impl Clients {
         clients
     }
 
-    fn work(&self, site: SiteId, rng: &mut SeedRng) {
+    fn work(&self, site: SiteId, tasks: &[Task], rng: &mut SeedRng) {
         let mut background = self.background.lock();
         let mut users = self.users_at(site);
         users.retain(|user| !background.spared.covers(site, user.id));
@@ -174,7 +186,7 @@ impl Clients {
         background.serving[site] = Some(person.id);
         drop(background);
 
-        let outcome = self.visit(site, person, TASKS[rng.index(TASKS.len())]);
+        let outcome = self.visit(site, person, tasks[rng.index(tasks.len())]);
 
         let mut background = self.background.lock();
         background.serving[site] = None;

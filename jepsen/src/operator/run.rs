@@ -81,6 +81,7 @@ impl Run {
                 ports,
                 verdict_checker(&sites),
                 &sites[0].rush,
+                SITES.into_iter().find(|site| sites[*site].settings.is_standby),
                 Journal::create(&dir.join("clients.log"))?,
             ),
             sites,

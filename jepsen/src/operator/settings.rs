@@ -2,6 +2,7 @@
 
 use super::layout::Layout;
 use super::rules::Rules;
+use super::space::KEEP_DELETED;
 use super::volumes::Volume;
 use crate::rng::SeedRng;
 
@@ -32,7 +33,7 @@ pub(super) struct SiteSettings {
 impl Settings {
     pub(super) fn pick(rng: &mut SeedRng, further_volumes: &'static [Volume]) -> Self {
         let rules = Rules::pick(rng);
-        let keep_deleted = rng.once_in(2).then_some("7d");
+        let keep_deleted = rng.once_in(2).then_some(KEEP_DELETED);
         let mut sites = [(); 2].map(|()| SiteSettings {
             nodes: 1,
             format: FILE_FORMATS[rng.index(FILE_FORMATS.len())],

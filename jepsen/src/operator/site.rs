@@ -297,6 +297,7 @@ impl Site {
     pub(super) fn start(&mut self) -> Result<()> {
         self.spawn()?;
         self.machines.get_mut().wait_until_ready()?;
+        self.rush.begin();
         self.claim_if_advised()
     }
 
@@ -477,8 +478,9 @@ impl Site {
 
     /// Runs a command that may be refused, as a step of the history.
     pub(super) fn try_roost(&self, line: &str) -> Result<()> {
-        let status = self.attempt(line)?.status;
-        self.note(&format!("roost {line}, {status}"));
+        let output = self.attempt(line)?;
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        self.note(&format!("roost {line}, {} {}", output.status, complaint.trim()));
         Ok(())
     }
 

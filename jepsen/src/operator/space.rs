@@ -18,10 +18,10 @@ use super::run::Run;
 use super::site::{PATIENCE, Site};
 use crate::site::node::faketime;
 
-/// Longer than removed mail stays, and less than what Roost takes for a wrong clock.
-pub(super) const LATER_S: u32 = 600;
-/// A `mail.keep_deleted` that has passed by then.
-const SHORT_PERIOD: &str = "300s";
+/// A `mail.keep_deleted` that outlasts a run.
+pub(super) const KEEP_DELETED: &str = "1h";
+/// Longer than removed mail and deleted accounts stay, and less than what a starting node takes for a wrong clock.
+const LATER_S: u32 = 2 * 3600;
 
 /// The sites' clocks stay ahead afterwards.
 pub(super) fn check(run: &mut Run) -> Result<()> {
@@ -68,7 +68,6 @@ fn purge_later(run: &mut Run) -> Result<()> {
     }
     for site in &mut run.sites {
         site.clock_ahead_s = LATER_S;
-        site.settings.keep_deleted = site.settings.keep_deleted.map(|_| SHORT_PERIOD);
         site.start()?;
     }
 

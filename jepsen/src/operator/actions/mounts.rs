@@ -101,6 +101,7 @@ pub(super) fn mount_again(run: &mut Run) -> Result<Step> {
 
     site.note(&format!("mount {} once more", point.display()));
     let again = Mount::new(point)?;
+    site.rush.begin();
     run.audit()?;
 
     run.sites[id].note("unmount it once");

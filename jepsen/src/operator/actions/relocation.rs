@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use testkit::process::chown_to_server;
 use testkit::program::run_with;
 use testkit::wait;
@@ -267,7 +267,10 @@ impl Move {
     pub(super) fn check_arrived(&self, run: &Run) -> Result<()> {
         self.check_served(run)?;
         let home = home_of(&run.sites[self.site], &self.person)?.directory();
-        ensure!(home == self.to, "moved: the home is {}, and not {}", home.display(), self.to.display());
+        if home != self.to {
+            let listed = run.sites[self.site].query(&format!("account list {}", self.person.address()))?;
+            bail!("moved: the home and its store are not in {}: {listed}", self.to.display());
+        }
         Ok(())
     }
 

@@ -76,10 +76,10 @@ pub(super) fn rsync_home(run: &mut Run) -> Result<Step> {
 
     let site = &run.sites[*id];
     let relocate = format!("account relocate {}", person.address());
-    if home_of(site, person)?.directory() != *to {
+    if !home_of(site, person)?.directory().starts_with(to) {
         site.try_roost(&relocate)?;
     }
-    if home_of(site, person)?.directory() != *to {
+    if !home_of(site, person)?.directory().starts_with(to) {
         remove(site, to)?;
         site.roost(&relocate)?;
     }

@@ -13,7 +13,9 @@ use super::{Step, outages};
 use crate::operator::clients::Task;
 use crate::operator::run::Run;
 use crate::operator::site::{SITES, Site};
-use crate::operator::space::LATER_S;
+
+/// Longer than an unused object stays, and less than a site may be ahead of its peer.
+const LATER_S: u32 = 600;
 
 pub(super) fn purge_on_copy(run: &mut Run) -> Result<Step> {
     let mut buckets = SITES.into_iter().filter_map(|id| Some((id, run.sites[id].bucket.as_ref()?)));

@@ -85,6 +85,15 @@ pub(super) struct Interruption {
     clients: Arc<Clients>,
 }
 
+enum Outcome {
+    /// The command has ended before the call.
+    Missed,
+    Killed,
+    Paused,
+    /// Another node has run the command too.
+    Repeated(ProgramOutput),
+}
+
 /// Whether a node can be traced on this machine. Some kernels allow that only to root.
 pub(super) fn is_possible() -> bool {
     let scope = fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope");
@@ -117,42 +126,41 @@ impl Interruption {
             (0..site.nodes().len()).map(|node| Tracer::attach(site, node, &self)).collect::<Result<_>>()?;
         let mut command = site.command(&format!("--json {line}"));
 
-        let (struck, output) = thread::scope(|scope| {
+        let (outcome, output) = thread::scope(|scope| {
             let running = scope.spawn(|| run_with(&mut command, input.as_bytes(), PATIENCE));
             let held = || tracers.iter().enumerate().find_map(|(node, it)| Some((node, it.held_call()?)));
             wait::promptly(PATIENCE, || (running.is_finished() || held().is_some()).then_some(()));
 
-            let struck = held().map(|(node, call)| {
+            let outcome = if let Some((node, call)) = held() {
                 site.note(&format!("{:?} node {} after {call}", self.fault, node + 1));
-                node
-            });
-            let outcome = match struck {
-                Some(node) => Some(self.strike(site, node, tracers, line, input)?),
-                None => {
-                    drop(tracers);
-                    None
-                }
+                self.strike(site, node, tracers, line, input)?
+            } else {
+                drop(tracers);
+                Outcome::Missed
             };
             let output = running.join().map_err(|_| anyhow!("the command's thread has panicked"))??;
             anyhow::Ok((outcome, output))
         })?;
 
-        let may_be_done = struck.is_some();
-        match struck {
-            Some(Some(value)) => return Ok(value),
-            Some(None) => {}
-            None => site.interrupt_later(self),
+        let repeat = || {
+            site.note(&format!("the command ends with {}, and is repeated", output.status));
+            site.nodes()[site.console].persist(line, input)
+        };
+        match outcome {
+            Outcome::Repeated(repeated) if !output.status.success() => {
+                return reply_to_repeat(line, &repeated);
+            }
+            Outcome::Killed if !output.status.success() => return reply_to_repeat(line, &repeat()?),
+            Outcome::Missed => site.interrupt_later(self),
+            Outcome::Repeated(_) | Outcome::Killed | Outcome::Paused => {}
         }
-        if output.status.success() || !(may_be_done || output.status.code() == Some(EXIT_TRY_AGAIN)) {
-            return reply(line, &output);
+        if output.status.code() == Some(EXIT_TRY_AGAIN) {
+            reply(line, &repeat()?)
+        } else {
+            reply(line, &output)
         }
-
-        site.note(&format!("the command ends with {}, and is repeated", output.status));
-        let repeated = site.nodes()[site.console].persist(line, input)?;
-        if may_be_done { reply_to_repeat(line, &repeated) } else { reply(line, &repeated) }
     }
 
-    /// Returns the reply of another node, if that has carried out the command.
     fn strike(
         &self,
         site: &Site,
@@ -160,14 +168,14 @@ impl Interruption {
         tracers: Vec<Tracer>,
         line: &str,
         input: &str,
-    ) -> Result<Option<Value>> {
+    ) -> Result<Outcome> {
         let count = site.nodes().len();
         match self.fault {
             Fault::Kill => {
                 site.signal_node(node, Signal::SIGKILL)?;
                 drop(tracers);
                 site.restart_killed(node)?;
-                Ok(None)
+                Ok(Outcome::Killed)
             }
             // A command about the members needs them all.
             Fault::Freeze if count > 1 && !line.starts_with("cluster") => {
@@ -176,12 +184,12 @@ impl Interruption {
                 let repeated = site.nodes()[(node + 1) % count].persist(line, input);
                 site.note(&format!("another node has run the command, and node {} goes on", node + 1));
                 site.signal_node(node, Signal::SIGCONT)?;
-                reply_to_repeat(line, &repeated?).map(Some)
+                repeated.map(Outcome::Repeated)
             }
             Fault::Pause | Fault::Freeze => {
                 let enough = self.clients.tasks_tried() + PAUSE_TASKS;
                 wait::promptly(PAUSE_MAX, || (self.clients.tasks_tried() >= enough).then_some(()));
-                Ok(None)
+                Ok(Outcome::Paused)
             }
         }
     }

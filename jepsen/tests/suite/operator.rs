@@ -94,6 +94,19 @@ fn a_cluster_whose_state_is_reverted_keeps_its_mail_and_uids() -> anyhow::Result
 }
 
 #[test]
+fn a_rebuild_ignores_old_copies_of_homes() -> anyhow::Result<()> {
+    run_actions(55, 1, "rebuild")
+}
+
+#[test]
+#[ignore = "soak: it restarts nodes all the time"]
+fn a_command_that_is_interrupted_at_any_file_call_can_be_repeated() -> anyhow::Result<()> {
+    let actions = "add,recreate,rename,delete,undelete,merge,rename-domain,delete-domain,hold,release,convert,altmove,\
+                   purge,edit-mailbox,sort,tend-cluster,backup-create,kill-at-call,pause-at-call,freeze-at-call";
+    run_actions(testkit::seed(67), 30, actions)
+}
+
+#[test]
 #[ignore = "soak: it needs three restarts and MinIO"]
 fn a_trial_copy_deletes_no_objects() -> anyhow::Result<()> {
     if testkit::storage::minio_program().is_none() {
@@ -120,7 +133,7 @@ fn a_deleted_account_returns_until_it_is_destroyed() -> anyhow::Result<()> {
 
 /// The mounts need private namespaces, and so a process of their own.
 fn run_with_volumes(seed: u64, steps: u64, arguments: &[&str]) -> anyhow::Result<()> {
-    let seed = testkit::seed(seed).to_string();
+    let seed = seed.to_string();
     let steps = steps.to_string();
     let common = ["operator", "--volumes", "--seed", &seed, "--steps", &steps];
     hosts::run(jepsen::hosts::missing(), &[&common, arguments].concat())
@@ -129,11 +142,32 @@ fn run_with_volumes(seed: u64, steps: u64, arguments: &[&str]) -> anyhow::Result
 #[test]
 fn a_user_who_moves_to_another_volume_has_one_whole_home_despite_kills() -> anyhow::Result<()> {
     let steps = testkit::size("ROOST_OPERATOR_STEPS", 4, 20);
-    run_with_volumes(163, steps, &["--actions", "relocate,relocate-kill,rename,delete,recreate"])
+    run_with_volumes(
+        testkit::seed(163),
+        steps,
+        &["--actions", "relocate,relocate-kill,rename,delete,recreate"],
+    )
 }
 
 #[test]
 #[ignore = "soak: it repeats the first run, with volumes"]
 fn an_operator_with_several_volumes_neither_loses_nor_exposes_mail() -> anyhow::Result<()> {
-    run_with_volumes(1, testkit::size("ROOST_OPERATOR_STEPS", 20, 40), &[])
+    run_with_volumes(testkit::seed(1), testkit::size("ROOST_OPERATOR_STEPS", 20, 40), &[])
+}
+
+#[test]
+fn a_folder_that_gets_the_name_of_another_during_a_move_keeps_its_mail() -> anyhow::Result<()> {
+    run_with_volumes(67, 2, &["--actions", "relocate"])
+}
+
+#[test]
+fn a_clone_of_a_site_changes_nothing_at_the_live_sites() -> anyhow::Result<()> {
+    run_with_volumes(25, 1, &["--actions", "clone"])
+}
+
+#[test]
+#[ignore = "soak: most steps restart a site"]
+fn homes_outlive_what_an_operator_does_in_a_shell() -> anyhow::Result<()> {
+    let actions = "copy-home,link,rsync-home,move-home,late-volume,late-home,mount-again,change-mount-point";
+    run_with_volumes(testkit::seed(66), 8, &["--actions", actions])
 }

@@ -199,8 +199,13 @@ pub(super) fn undelete(run: &mut Run) -> Result<Step> {
     run.edit_users(&format!("add {} again", person.name), |people| people[person.id].has_left = false)?;
     // A site may refuse if the other has more of the mail.
     let command = format!("account undelete {}", person.address());
-    if let Err(refusal) = run.sites[site].roost(&command) {
-        run.sites[other(site)].roost(&command).with_context(|| format!("after {refusal:#}"))?;
+    match run.sites[site].roost(&command) {
+        Err(refusal) => {
+            run.sites[other(site)].roost(&command).with_context(|| format!("after {refusal:#}"))?;
+        }
+        // After an interruption, that refusal looks like the one of a command that has had its effect.
+        Ok(Value::Null) => run.sites[other(site)].try_roost(&command)?,
+        Ok(_) => {}
     }
     run.model().undelete(person.id);
 

@@ -161,6 +161,23 @@ impl Interruption {
         }
     }
 
+    /// Kills a command that works without a node, if it reaches the call. A pause would meet no client.
+    pub(super) fn cut_short(&self, site: &Site, line: &str) -> Result<()> {
+        let Self { calls, count, .. } = self;
+        let roost = site.command(line);
+        let mut strace = Command::new(STRACE);
+        strace.current_dir(&site.dir).args(["-f", "-o", "trace", "-e", &format!("trace={calls}")]);
+        strace.args(["-e", &format!("inject={calls}:signal=KILL:when={count}")]);
+
+        let status = run_with(strace.arg(roost.get_program()).args(roost.get_args()), b"", PATIENCE)?.status;
+        site.note(&format!("roost {line}, until call {count} of {calls}: {status}"));
+        Ok(())
+    }
+
+    pub(super) fn is_kill(&self) -> bool {
+        self.fault == Fault::Kill
+    }
+
     fn strike(
         &self,
         site: &Site,

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::Result;
 use parking_lot::MutexGuard;
@@ -45,6 +46,7 @@ pub(super) struct Run {
     /// Whether a site may have missed a deletion or a rename.
     pub(super) has_pending_site: bool,
     pub(super) backup: Option<Backup>,
+    pub(super) started: Instant,
     pub(super) journal: Journal,
 }
 
@@ -89,6 +91,7 @@ impl Run {
             outage: None,
             has_pending_site: false,
             backup: None,
+            started: Instant::now(),
             journal,
         };
         run.edit_users("create it", |_| ())?;

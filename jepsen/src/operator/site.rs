@@ -332,7 +332,14 @@ impl Site {
     /// The nodes must be down.
     pub(super) fn rebuild_state(&mut self) -> Result<()> {
         self.mount_volumes()?;
-        create_empty(&self.dir.join("state"))?;
+        let state = self.dir.join("state");
+        let interruption = self.interruption.lock().take_if(|it| it.is_kill());
+        if let Some(interruption) = interruption {
+            create_empty(&state)?;
+            interruption.cut_short(self, "cluster rebuild")?;
+        }
+
+        create_empty(&state)?;
         self.roost("cluster rebuild").map(drop)
     }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use testkit::wait;
@@ -18,10 +19,11 @@ use super::run::Run;
 use super::site::{PATIENCE, Site};
 use crate::site::node::faketime;
 
-/// A `mail.keep_deleted` that outlasts a run.
-pub(super) const KEEP_DELETED: &str = "1h";
-/// Longer than removed mail and deleted accounts stay, and less than what a starting node takes for a wrong clock.
-const LATER_S: u32 = 2 * 3600;
+/// Longer than removed mail and deleted accounts stay, and less than what Roost and S3 take for a wrong clock.
+pub(super) const LATER_S: u32 = 720;
+pub(super) const KEEP_DELETED: &str = "600s";
+/// Until a run is this old, no deleted account expires during an action.
+pub(super) const UNDELETE_WITHIN: Duration = Duration::from_secs(420);
 
 /// The sites' clocks stay ahead afterwards.
 pub(super) fn check(run: &mut Run) -> Result<()> {

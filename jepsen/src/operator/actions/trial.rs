@@ -13,9 +13,7 @@ use super::{Step, outages};
 use crate::operator::clients::Task;
 use crate::operator::run::Run;
 use crate::operator::site::{SITES, Site};
-
-/// Longer than an unused object stays, and less than a site may be ahead of its peer.
-const LATER_S: u32 = 600;
+use crate::operator::space::LATER_S;
 
 pub(super) fn purge_on_copy(run: &mut Run) -> Result<Step> {
     let mut buckets = SITES.into_iter().filter_map(|id| Some((id, run.sites[id].bucket.as_ref()?)));

@@ -11,6 +11,7 @@ use crate::operator::model::{Account, Person, PersonId, address};
 use crate::operator::names::{FreeName, Leftover};
 use crate::operator::run::{Outage, Run, Target};
 use crate::operator::site::{SITES, SiteId, other};
+use crate::operator::space::UNDELETE_WITHIN;
 use crate::operator::volumes::Volume;
 
 pub(super) fn add(run: &mut Run) -> Result<Step> {
@@ -217,7 +218,7 @@ pub(super) fn undelete(run: &mut Run) -> Result<Step> {
 
 fn pick_deleted(run: &mut Run) -> Option<Person> {
     let mut people = run.model().people.clone();
-    people.retain(|person| person.can_return);
+    people.retain(|person| person.can_return && run.started.elapsed() < UNDELETE_WITHIN);
     run.rng.pick(&people).cloned()
 }
 

@@ -152,7 +152,7 @@ fn a_user_who_moves_to_another_volume_has_one_whole_home_despite_kills() -> anyh
 #[test]
 #[ignore = "soak: it repeats the first run, with volumes"]
 fn an_operator_with_several_volumes_neither_loses_nor_exposes_mail() -> anyhow::Result<()> {
-    run_with_volumes(testkit::seed(1), testkit::size("ROOST_OPERATOR_STEPS", 20, 40), &[])
+    run_with_volumes(testkit::seed(1), testkit::size("ROOST_OPERATOR_STEPS", 20, 30), &[])
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::Result;
 use parking_lot::MutexGuard;
@@ -24,6 +25,8 @@ use crate::rng::SeedRng;
 
 /// Never used. A passwd-file without any user counts as an outage.
 pub(super) const IDLE_USER: &str = "postmaster@example.org";
+/// The operator and the two clients have the lower ones.
+const INTERRUPTIONS_STREAM: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outage {
@@ -33,6 +36,8 @@ pub(super) enum Outage {
 
 pub(super) struct Run {
     pub(super) rng: SeedRng,
+    /// The interruptions have their own, so that they leave a seed's actions as they are.
+    pub(super) interruptions_rng: SeedRng,
     pub(super) has_named_homes: bool,
     pub(super) clients: Arc<Clients>,
     pub(super) sites: [Site; 2],
@@ -41,6 +46,7 @@ pub(super) struct Run {
     /// Whether a site may have missed a deletion or a rename.
     pub(super) has_pending_site: bool,
     pub(super) backup: Option<Backup>,
+    pub(super) started: Instant,
     pub(super) journal: Journal,
 }
 
@@ -69,12 +75,15 @@ impl Run {
 
         let mut run = Self {
             rng,
+            interruptions_rng: SeedRng::substream(seed, INTERRUPTIONS_STREAM),
             has_named_homes: settings.has_named_homes,
             clients: Clients::start(
                 seed,
                 Model::new(settings.sites[0].rules),
                 ports,
                 verdict_checker(&sites),
+                &sites[0].rush,
+                SITES.into_iter().find(|site| sites[*site].settings.is_standby),
                 Journal::create(&dir.join("clients.log"))?,
             ),
             sites,
@@ -82,6 +91,7 @@ impl Run {
             outage: None,
             has_pending_site: false,
             backup: None,
+            started: Instant::now(),
             journal,
         };
         run.edit_users("create it", |_| ())?;
@@ -105,7 +115,7 @@ impl Run {
         self.edit_users_at(&SITES, what, edit)
     }
 
-    /// The clients must pause while the user databases differ.
+    /// The clients must spare a person about whom the user databases differ.
     pub(super) fn edit_users_at(
         &self,
         sites: &[SiteId],
@@ -159,7 +169,18 @@ impl Run {
         let person = self.rng.pick(&people)?.clone();
         let site = person.managed_at.unwrap_or_else(|| self.pick_active_site());
         self.model().people[person.id].managed_at = Some(site);
+        self.clients.focus_on(Some(person.id));
         Some(Target { person, site })
+    }
+
+    /// Picks a user of the site about whom both sites have carried out all commands.
+    pub(super) fn pick_settled_user(&mut self, site: SiteId) -> Option<Person> {
+        let mut users = self.clients.users_at(site);
+        users.retain(|person| person.account == Account::Live && person.is_settled());
+
+        let person = self.rng.pick(&users)?.clone();
+        self.clients.focus_on(Some(person.id));
+        Some(person)
     }
 
     /// Picks another user whom a command at `site` can name.
@@ -176,6 +197,15 @@ impl Run {
             tasks.iter().try_for_each(|task| self.clients.visit(site, &person, *task))?;
         }
         Ok(())
+    }
+
+    /// Lets the background clients work at the other site only. They spare `semi-require`, whose refusals would keep the
+    /// verdict unwell for half a minute.
+    pub(super) fn work_away_from(&self, site: SiteId) -> Result<()> {
+        let people = self.model().people.clone();
+        let spared: Vec<_> =
+            people.iter().filter(|person| person.needs_confirmation).map(|person| person.id).collect();
+        self.clients.work_except(&[site], &spared)
     }
 
     /// Call it before the sites are parted. A site without a peer serves a name by what it knows.

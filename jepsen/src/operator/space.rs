@@ -6,10 +6,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use testkit::wait;
 
+use super::actions::remove_copies;
 use super::audit::{Exports, POLL_INTERVAL};
 use super::clients::TEXT_PREFIX;
 use super::model::{Account, MessageId};
@@ -17,10 +19,11 @@ use super::run::Run;
 use super::site::{PATIENCE, Site};
 use crate::site::node::faketime;
 
-/// Longer than removed mail stays, and less than what Roost takes for a wrong clock.
-pub(super) const LATER_S: u32 = 600;
-/// A `mail.keep_deleted` that has passed by then.
-const SHORT_PERIOD: &str = "300s";
+/// Longer than removed mail and deleted accounts stay, and less than what Roost and S3 take for a wrong clock.
+pub(super) const LATER_S: u32 = 720;
+pub(super) const KEEP_DELETED: &str = "600s";
+/// Until a run is this old, no deleted account expires during an action.
+pub(super) const UNDELETE_WITHIN: Duration = Duration::from_secs(420);
 
 /// The sites' clocks stay ahead afterwards.
 pub(super) fn check(run: &mut Run) -> Result<()> {
@@ -29,6 +32,7 @@ pub(super) fn check(run: &mut Run) -> Result<()> {
     }
 
     run.audit_and_pause()?;
+    run.sites.iter().try_for_each(remove_copies)?;
     purge_later(run)?;
 
     for site in run.sites.iter().filter(|site| !site.settings.is_encrypted) {
@@ -66,7 +70,6 @@ fn purge_later(run: &mut Run) -> Result<()> {
     }
     for site in &mut run.sites {
         site.clock_ahead_s = LATER_S;
-        site.settings.keep_deleted = site.settings.keep_deleted.map(|_| SHORT_PERIOD);
         site.start()?;
     }
 

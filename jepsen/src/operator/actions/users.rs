@@ -5,12 +5,13 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::Step;
+use super::{Step, shell};
 use crate::operator::clients::Task;
 use crate::operator::model::{Account, Person, PersonId, address};
 use crate::operator::names::{FreeName, Leftover};
 use crate::operator::run::{Outage, Run, Target};
 use crate::operator::site::{SITES, SiteId, other};
+use crate::operator::space::UNDELETE_WITHIN;
 use crate::operator::volumes::Volume;
 
 pub(super) fn add(run: &mut Run) -> Result<Step> {
@@ -192,15 +193,20 @@ pub(super) fn delete_now(run: &mut Run) -> Result<Step> {
 
 pub(super) fn undelete(run: &mut Run) -> Result<Step> {
     let Some(person) = pick_deleted(run) else { return Ok(Step::NotApplicable) };
-    run.audit_and_pause()?;
+    run.audit_and_spare(person.id)?;
     run.names.freed.retain(|free| free.name != person.name);
 
     let site = run.pick_active_site();
     run.edit_users(&format!("add {} again", person.name), |people| people[person.id].has_left = false)?;
     // A site may refuse if the other has more of the mail.
     let command = format!("account undelete {}", person.address());
-    if let Err(refusal) = run.sites[site].roost(&command) {
-        run.sites[other(site)].roost(&command).with_context(|| format!("after {refusal:#}"))?;
+    match run.sites[site].roost(&command) {
+        Err(refusal) => {
+            run.sites[other(site)].roost(&command).with_context(|| format!("after {refusal:#}"))?;
+        }
+        // After an interruption, that refusal looks like the one of a command that has had its effect.
+        Ok(Value::Null) => run.sites[other(site)].try_roost(&command)?,
+        Ok(_) => {}
     }
     run.model().undelete(person.id);
 
@@ -212,7 +218,7 @@ pub(super) fn undelete(run: &mut Run) -> Result<Step> {
 
 fn pick_deleted(run: &mut Run) -> Option<Person> {
     let mut people = run.model().people.clone();
-    people.retain(|person| person.can_return);
+    people.retain(|person| person.can_return && run.started.elapsed() < UNDELETE_WITHIN);
     run.rng.pick(&people).cloned()
 }
 
@@ -223,6 +229,10 @@ pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
     else {
         return Ok(Step::NotApplicable);
     };
+
+    if shell::has_link(&run.sites[site], &person)? {
+        return Ok(Step::NotApplicable);
+    }
 
     run.sites[site].remove_places(&person.address(), &["home"])?;
     delete_at(run, &person, site)?;
@@ -279,7 +289,8 @@ fn delete_with(
 }
 
 pub(super) fn free_name(run: &mut Run, person: &Person, site: SiteId, reply: &Value, leftover: Leftover) {
-    let is_pending = reply["pending_sites"].as_array().is_some_and(|sites| !sites.is_empty());
+    let is_pending =
+        reply.is_null() || reply["pending_sites"].as_array().is_some_and(|sites| !sites.is_empty());
     run.has_pending_site |= is_pending;
 
     // A domain's command would also reach the accounts that its former users have left.

@@ -148,12 +148,24 @@ impl Maildir {
         if let Some(mailbox) = self.mailboxes.lock().get(&id) {
             return Ok(Arc::clone(mailbox));
         }
+
+        // The others are cached too, or a reader of all mailboxes would search once for each.
+        let mut failure = None;
         for (name, directory) in layout::scan(&*self.fs, self.tree())? {
-            if layout::read_id(&*self.fs, &directory)? == Some(id) {
-                return Ok(self.remember(id, name, directory));
+            match layout::read_id(&*self.fs, &directory) {
+                Ok(Some(found)) => {
+                    let mailbox = || Arc::new(Mutex::new(Mailbox::new(name, directory)));
+                    self.mailboxes.lock().entry(found).or_insert_with(mailbox);
+                }
+                Ok(None) => {}
+                Err(error) => failure = failure.or(Some(error)),
             }
         }
-        Err(missing("find mailbox", &self.root.join(id.to_string())))
+
+        let found = self.mailboxes.lock().get(&id).cloned();
+        found.ok_or_else(|| {
+            failure.unwrap_or_else(|| missing("find mailbox", &self.root.join(id.to_string())))
+        })
     }
 
     fn remember(&self, id: MailboxId, name: MailboxName, directory: PathBuf) -> Arc<Mutex<Mailbox>> {

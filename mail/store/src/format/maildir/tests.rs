@@ -485,3 +485,22 @@ fn a_move_finds_a_foreign_file_in_a_mailbox_that_was_never_listed() {
     assert!(account.names("cur").is_empty());
     assert_eq!(account.text(id(2), "1.M1P1.mx"), b"moved\r\n");
 }
+
+#[test]
+fn a_reader_of_all_mailboxes_makes_a_few_file_calls_for_each() {
+    let volume = SimFs::new(1);
+    let account = account_on(Arc::new(volume.clone()), "/mail".into());
+    let folders = (2..=200).map(|number| (id(number), name(&format!("Folder {number}"))));
+    let wanted: Vec<_> = [(id(1), MailboxName::inbox())].into_iter().chain(folders).collect();
+    account.maildir.reconcile_mailboxes(&wanted, &|_| false, NOW_S).unwrap();
+
+    let home = Home::recognise(&*account.fs, &account.at.join("ada")).unwrap();
+    let reader = Maildir::new(Arc::clone(&account.fs), &home);
+    let before = volume.operations();
+    for (mailbox, _) in &wanted {
+        assert!(reader.list(*mailbox).unwrap().is_empty());
+    }
+
+    let calls = volume.operations() - before;
+    assert!((200..200 * 20).contains(&calls), "{calls} file calls");
+}

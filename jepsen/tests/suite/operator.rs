@@ -70,25 +70,25 @@ fn has_dovecot() -> bool {
 }
 
 #[test]
-#[ignore = "soak: each step waits for two audits"]
+#[ignore = "qualify: each step waits for two audits"]
 fn a_store_around_the_home_outlives_its_former_domain() -> anyhow::Result<()> {
     run_actions(163, 6, "rename-domain,hold,delete-former,remove-directories")
 }
 
 #[test]
-#[ignore = "soak: each step waits for an audit"]
+#[ignore = "qualify: each step waits for an audit"]
 fn an_account_is_still_replicated_after_a_rename_out_of_the_pattern() -> anyhow::Result<()> {
     run_actions(65, 3, "rename-domain,audit")
 }
 
 #[test]
-#[ignore = "soak: a refusal takes until the cut is noticed"]
+#[ignore = "qualify: a refusal takes until the cut is noticed"]
 fn an_account_keeps_semi_require_after_a_rename_out_of_the_pattern() -> anyhow::Result<()> {
     run_actions(35, 2, "rename-domain,cut")
 }
 
 #[test]
-#[ignore = "soak: it restarts a cluster twice"]
+#[ignore = "qualify: it restarts a cluster twice"]
 fn a_cluster_whose_state_is_reverted_keeps_its_mail_and_uids() -> anyhow::Result<()> {
     run_actions(22, 1, "revert-state")
 }
@@ -107,7 +107,7 @@ fn a_command_that_is_interrupted_at_any_file_call_can_be_repeated() -> anyhow::R
 }
 
 #[test]
-#[ignore = "soak: it needs three restarts and MinIO"]
+#[ignore = "qualify: it needs three restarts and MinIO"]
 fn a_trial_copy_deletes_no_objects() -> anyhow::Result<()> {
     if testkit::storage::minio_program().is_none() {
         return Ok(());
@@ -116,7 +116,7 @@ fn a_trial_copy_deletes_no_objects() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: it switches between the servers three times"]
+#[ignore = "qualify: it switches between the servers three times"]
 fn a_site_goes_back_to_dovecot_and_switches_again() -> anyhow::Result<()> {
     if !has_dovecot() {
         return Ok(());
@@ -126,7 +126,7 @@ fn a_site_goes_back_to_dovecot_and_switches_again() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: each step waits for two audits"]
+#[ignore = "qualify: each step waits for two audits"]
 fn a_deleted_account_returns_until_it_is_destroyed() -> anyhow::Result<()> {
     run_actions(5, 5, "delete,undelete,delete-now")
 }

@@ -28,6 +28,7 @@ const COMMANDS: &[&[&str]] = &[
     &["dict", "list"],
     &["dict", "set"],
     &["dict", "unset"],
+    &["site", "claim"],
     &["volume", "list"],
     &["volume", "forget"],
     &["who"],

@@ -213,6 +213,7 @@ impl Oracle {
             | Change::Grant { .. }
             | Change::PrivateSeen { .. }
             | Change::EditScript(_)
+            | Change::Discard(_)
             | Change::RecordSieveHistory(_) => {}
         }
     }
@@ -269,7 +270,7 @@ impl Oracle {
             let is_meant = match which {
                 Expunge::Deleted => may_be_deleted,
                 Expunge::DeletedAmong(uids) => may_be_deleted && uids.contains(&known.uid),
-                Expunge::Exactly(uids) => uids.contains(&known.uid),
+                Expunge::Exactly(uids) | Expunge::ByOperator(uids) => uids.contains(&known.uid),
                 Expunge::These(entries) => panic!("simulated clients never expunge by entry: {entries:?}"),
             };
             known.may_go |= is_meant;

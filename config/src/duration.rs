@@ -19,8 +19,8 @@ fn read(value: &DeValue<'_>, years_max: u64) -> Result<Duration, String> {
     let text = text(DURATION, value)?.trim();
     let is_lone_capital =
         text.strip_suffix('M').is_some_and(|number| number.trim_end().parse::<u64>().is_ok());
-    if let Some(number) = period::ambiguous_minutes(text).filter(|_| is_lone_capital) {
-        return Err(format!("{text:?} is ambiguous; write \"{number}min\" or \"{number} months\""));
+    if is_lone_capital {
+        period::check_unambiguous(text)?;
     }
 
     let duration =
@@ -45,37 +45,24 @@ impl Value for Duration {
 }
 
 /// A duration of up to 100 years, after which mail is destroyed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MailPeriod {
     pub length: Duration,
-    /// See [`period::ambiguous_minutes`].
-    pub(crate) ambiguous_minutes: Option<u64>,
 }
 
 impl MailPeriod {
     pub const fn of(length: Duration) -> Self {
-        Self { length, ambiguous_minutes: None }
+        Self { length }
     }
 }
-
-/// The spelling makes no difference.
-impl PartialEq for MailPeriod {
-    fn eq(&self, other: &Self) -> bool {
-        self.length == other.length
-    }
-}
-
-impl Eq for MailPeriod {}
 
 impl Value for MailPeriod {
     fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
-        Ok(Self {
-            length: read(value, 100)?,
-            ambiguous_minutes: value.as_str().and_then(period::ambiguous_minutes),
-        })
+        period::check_unambiguous(text(DURATION, value)?.trim())?;
+        read(value, 100).map(Self::of)
     }
 
     fn toml(&self) -> Option<String> {
-        self.length.toml()
+        Some(self.length.toml()?.replace("m\"", "min\""))
     }
 }

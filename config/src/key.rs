@@ -31,9 +31,9 @@ impl Properties {
         reload: Reload::Restart,
     };
 
-    /// Whether `roost config apply --all-sites` gives the value to the peer sites.
-    pub fn reaches_peer_sites(self) -> bool {
-        self.copied == Copied::Always && matches!(self.scope, Scope::Site | Scope::AllSites)
+    /// Whether the sites share the key: `roost config apply` gives it to all, and the verdict compares it.
+    pub fn is_shared(self) -> bool {
+        self.copied == Copied::Always && self.scope == Scope::Site
     }
 
     pub fn on_role(self, role: NodeRole) -> OnRole {
@@ -55,8 +55,6 @@ pub enum Scope {
     /// A key of the site that depends on the machine, so that a node may have another value.
     SiteOrNode,
     Site,
-    /// Peer sites compare it too.
-    AllSites,
 }
 
 impl Scope {
@@ -67,7 +65,7 @@ impl Scope {
 
     /// Whether all nodes of a site need the same value.
     pub fn must_agree(self) -> bool {
-        matches!(self, Self::NodeButEqual | Self::Site | Self::AllSites)
+        matches!(self, Self::NodeButEqual | Self::Site)
     }
 }
 
@@ -259,7 +257,7 @@ mod tests {
             is_program || key.name == "lua.script" || key.inner().iter().any(names_program)
         }
 
-        let reachable = Key::root().leaves().into_iter().filter(|key| key.properties.reaches_peer_sites());
+        let reachable = Key::root().leaves().into_iter().filter(|key| key.properties.is_shared());
         let programs: Vec<_> = reachable.filter(|key| names_program(key)).map(|key| &key.name).collect();
         assert!(programs.is_empty(), "{programs:?}");
     }

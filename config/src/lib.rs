@@ -19,6 +19,7 @@ mod location;
 mod manual;
 mod named;
 mod nearest;
+mod new_defaults;
 mod options;
 mod reference;
 mod scripts;
@@ -40,6 +41,7 @@ pub use named::{
     CaFile, FileKind, IdentityFile, LuaFile, NamedFile, ReadBy, RevocationFile, SecretFile, SieveDirectory,
     UsersFile,
 };
+pub use new_defaults::has_new_default;
 pub use options::OWN_UIDS_SETTING;
 pub use options::PAM_SERVICE;
 pub use reference::show;

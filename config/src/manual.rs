@@ -13,9 +13,8 @@ Each key has a scope, the roles that use it, and a way to change it. What the ke
 | node | Each node's own file | Never |
 | node but equal | Each node's own file | Between the nodes of a site |
 | site or node | [The site's settings](../operate/settings.md), or a node's file if its machine needs another value | Never |
-| one site | The site's settings. `--all-sites` leaves it out, as it does the scopes above. | Between the nodes of a site |
-| site | The site's settings | Between the nodes of a site |
-| all sites | The settings of each site | Between nodes, and between sites |
+| one site | The site's settings | Between the nodes of a site |
+| shared | The settings of each site. `roost config apply` gives it to all of them. | Between nodes, and between sites |
 
 A site that has never run `roost config apply` has all keys in its nodes' files. So does every edge and arbiter.
 
@@ -133,9 +132,8 @@ fn scope(key: Properties) -> String {
         Scope::Node => "node",
         Scope::NodeButEqual => "node but equal",
         Scope::SiteOrNode => "site or node",
-        Scope::Site if !key.reaches_peer_sites() => "one site",
-        Scope::Site => "site",
-        Scope::AllSites => "all sites",
+        Scope::Site if key.is_shared() => "shared",
+        Scope::Site => "one site",
     };
     text.to_owned()
 }

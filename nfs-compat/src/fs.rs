@@ -204,6 +204,14 @@ pub struct Space {
     pub inodes: Option<Inodes>,
 }
 
+impl Space {
+    /// The space that caches leave free on the disk of the state directory. It is at least twice the amount below which
+    /// a node stops.
+    pub fn reserved_from_caches(self) -> u64 {
+        (self.total_bytes / 25).clamp(256 << 20, 2 << 30)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inodes {
     pub available: u64,

@@ -93,7 +93,8 @@ impl Replicator {
     /// Whether `semi-require` defers new mail, apart from that of users with a mode of their own.
     pub fn defers_mail(&self) -> bool {
         let can_confirm = |peer: &PeerSite| {
-            peer.mode != ReplicationMode::Async && *peer.up.borrow() && peer.has_free_space(self.now_ms())
+            let is_awaited = peer.mode.is_semi_sync() && peer.policy.sends_any();
+            is_awaited && *peer.up.borrow() && peer.has_free_space(self.now_ms())
         };
         self.peers.iter().any(|peer| peer.mode == ReplicationMode::SemiRequire)
             && !self.peers.iter().any(|peer| can_confirm(peer))

@@ -17,6 +17,7 @@ pub mod host;
 pub mod metrics;
 pub mod peer;
 pub mod receive;
+pub mod recipients;
 pub mod refill;
 pub mod replicator;
 pub mod send;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use config::Config;
 use jobs::{Job, Next, Trigger};
+use model::user_pattern::AccountNames;
 use nfs_compat::{EntryKind, Fs, Result, publish};
 use rpc::replication::SiteHeartbeat;
 use store::volume_io::IoClass;
@@ -49,6 +50,11 @@ pub fn begin_if_empty(fs: &dyn Fs, config: &Config) -> Result<()> {
 impl Replicator {
     pub fn is_refilling(&self) -> bool {
         self.is_refilling.load(Ordering::Acquire)
+    }
+
+    /// Whether a peer that may have this account is down during the refill.
+    pub fn refill_awaits_link(&self, names: &AccountNames) -> bool {
+        self.is_refilling() && self.peers.iter().any(|peer| peer.policy.accepts(names) && !*peer.up.borrow())
     }
 
     /// When this node started, if it is refilling a site that has served before.

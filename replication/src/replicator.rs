@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use account::Reply;
 use account::api::AccountResponse;
+use account::owner::setup::AutoexpungeRules;
 use anyhow::{Context, Result};
 use config::{Config, ReplicationMode, ReplicationSite, ReplicationUsers};
 use futures::future::select_all;
@@ -84,6 +85,8 @@ pub struct Replicator {
     metrics: ReplicationMetrics,
     /// `replication.accounts`.
     modes: Vec<ReplicationUsers>,
+    /// The rules in the newest configuration, which may still await a restart.
+    pub(crate) autoexpunge: Mutex<AutoexpungeRules>,
     /// `replication.strict_uids`.
     pub has_strict_uids: bool,
     /// Runs the streams, which owners' threads start.
@@ -152,6 +155,8 @@ pub struct PeerSite {
     pub(crate) paused: AtomicBool,
     /// True if the peer has ever been heard from while it was not being refilled.
     pub(crate) is_known: watch::Sender<bool>,
+    /// The rules in its last heartbeat.
+    pub(crate) autoexpunge: Mutex<Option<AutoexpungeRules>>,
     pub(crate) mode: ReplicationMode,
     pub(crate) policy: PeerPolicy,
     pub(crate) scheduler: SendScheduler,
@@ -197,6 +202,7 @@ impl Replicator {
             catalog: None,
             is_refilling: false,
             knows_receiver: false,
+            autoexpunge: None,
         };
 
         let superblock = store::paths::superblock(&config.mail.root);
@@ -208,6 +214,7 @@ impl Replicator {
             peers: PeerList::default(),
             tls: tls.clone(),
             metrics: metrics.clone(),
+            autoexpunge: config.mail.autoexpunge().into(),
             has_strict_uids: config.replication.strict_uids,
             modes: config.replication.accounts.0.clone(),
             runtime: Handle::try_current()?,
@@ -286,6 +293,7 @@ impl Replicator {
             measured_streams: Mutex::default(),
             paused: AtomicBool::new(paused),
             is_known: watch::Sender::new(self.has_known(&site.name)?),
+            autoexpunge: Mutex::default(),
             mode: site.mode,
             policy: PeerPolicy::new(slot, site),
             scheduler: SendScheduler::new(),
@@ -598,6 +606,7 @@ impl Replicator {
             catalog: self.catalog_digests(to),
             is_refilling: self.is_refilling(),
             knows_receiver: *to.is_known.borrow(),
+            autoexpunge: Some(self.autoexpunge.lock().clone()),
             ..self.own.clone()
         }
     }

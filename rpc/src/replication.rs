@@ -58,6 +58,8 @@ pub struct SiteHeartbeat {
     pub is_refilling: bool,
     /// True if the sender has ever heard from the receiving site while that was not being refilled.
     pub knows_receiver: bool,
+    /// Patterns of mailbox names, each with its age. `None` if the sender's release does not report them.
+    pub autoexpunge: Option<Vec<(String, Duration)>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -292,6 +294,19 @@ pub async fn has_sent_all(channel: Channel) -> Result<bool, SiteCallError> {
     }
 }
 
+/// Asks whether a site's user database has a recipient that the site replicates with this one.
+pub async fn knows_recipient(
+    channel: Channel,
+    address: &str,
+    bare: Option<&str>,
+) -> Result<bool, SiteCallError> {
+    let query = wire::RecipientQuery { address: address.to_owned(), bare: bare.map(str::to_owned) };
+    match replication_client::ReplicationClient::new(channel).recipient(query).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(false),
+        reply => Ok(reply?.into_inner().known),
+    }
+}
+
 /// Reads a site's encoded version vector of each account. It is empty if the account would have to be opened.
 pub async fn survey(channel: Channel, accounts: &[SurveyedAccount]) -> Result<Vec<Bytes>, SiteCallError> {
     let accounts = accounts.iter().map(|asked| wire::SurveyedAccount {
@@ -376,6 +391,14 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Whether every node of this site has sent all its accounts to the caller's site.
     fn has_sent_all(&self, to: PeerIdentity) -> impl Future<Output = bool> + Send;
+
+    /// See [`knows_recipient`].
+    fn knows_recipient(
+        &self,
+        from: PeerIdentity,
+        address: &str,
+        bare: Option<&str>,
+    ) -> impl Future<Output = Result<bool, String>> + Send;
 
     /// See [`survey`].
     fn survey(
@@ -490,6 +513,16 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         Ok(Response::new(wire::CatalogPage { digests, shards: shards as u32, records }))
     }
 
+    async fn recipient(
+        &self,
+        request: Request<wire::RecipientQuery>,
+    ) -> Result<Response<wire::RecipientState>, Status> {
+        let caller = self.caller(&request)?;
+        let wire::RecipientQuery { address, bare } = request.into_inner();
+        let known = self.handler.knows_recipient(caller, &address, bare.as_deref()).await;
+        Ok(Response::new(wire::RecipientState { known: known.map_err(Status::unavailable)? }))
+    }
+
     async fn refill(
         &self,
         request: Request<wire::RefillQuery>,
@@ -585,6 +618,13 @@ impl SiteHeartbeat {
             pulled: self.catalog.and_then(|digests| digests.pulled),
             refilling: self.is_refilling,
             knows_receiver: self.knows_receiver,
+            autoexpunge: self.autoexpunge.as_ref().map(|rules| {
+                let rule = |(mailboxes, age): &(String, Duration)| wire::autoexpunge::Rule {
+                    mailboxes: mailboxes.clone(),
+                    age_s: age.as_secs(),
+                };
+                wire::Autoexpunge { rules: rules.iter().map(rule).collect() }
+            }),
         }
     }
 
@@ -596,7 +636,8 @@ impl SiteHeartbeat {
         // There are no slots above 15, so truncation loses nothing.
         let reaches = greeting.hears as u16;
         let catalog = greeting.catalog.map(|own| CatalogDigests { own, pulled: greeting.pulled });
-        let wire::Greeting { site, run, up_ms, refilling, knows_receiver, .. } = greeting;
+        let wire::Greeting { site, run, up_ms, refilling, knows_receiver, autoexpunge, .. } = greeting;
+        let rule = |rule: wire::autoexpunge::Rule| (rule.mailboxes, Duration::from_secs(rule.age_s));
         Ok(Self {
             site,
             slot,
@@ -607,6 +648,7 @@ impl SiteHeartbeat {
             catalog,
             is_refilling: refilling,
             knows_receiver,
+            autoexpunge: autoexpunge.map(|all| all.rules.into_iter().map(rule).collect()),
         })
     }
 }

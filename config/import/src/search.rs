@@ -18,9 +18,6 @@ const LEVELS_MAX: usize = 8;
 
 impl Importer {
     pub(crate) fn search_and_push(&mut self) {
-        // Dovecot lacks the command, so a proxy in front of it does not expect a second login.
-        self.out.put("auth.unauthenticate", false);
-
         for (protocol, known) in WORKAROUNDS {
             let setting = format!("{protocol}_client_workarounds");
             for name in self.conf.take_list(&setting).iter().map(|name| name.to_ascii_lowercase()) {

@@ -34,7 +34,8 @@ impl Importer {
         let verifies = self.conf.take_flag("submission_relay_ssl_verify") != Some(false);
         let tls =
             match self.conf.take("submission_relay_ssl").map(|mode| mode.to_ascii_lowercase()).as_deref() {
-                None | Some("no") => return,
+                None => return,
+                Some("no") => return self.out.put("relay.tls", "none"),
                 Some("smtps") => "implicit",
                 Some(_) => "starttls",
             };

@@ -49,7 +49,7 @@ fn the_submission_service_keeps_its_ports_and_its_relay() {
 
     let relay = config.relay;
     assert_eq!(
-        (&*relay.to[0], relay.tls, relay.xclient),
+        (&*relay.to[0], relay.encryption(), relay.xclient),
         ("mta.example.org:587", config::RelayTls::Starttls, true)
     );
     assert_eq!(relay.user.as_deref(), Some("node"));

@@ -92,13 +92,13 @@ pub(crate) fn duration(value: &str) -> Option<Value> {
     Some(if millis % 1000 == 0 { format!("{}s", millis / 1000) } else { format!("{millis}ms") }.into())
 }
 
-/// A period after which mail is removed. One without a unit or in months is not guessed at, and a plain `m` keeps its
-/// spelling, which gets a warning.
+/// A period after which mail is removed. One without a unit or in months is not guessed at. To Dovecot, a plain `m`
+/// means minutes.
 pub(crate) fn mail_period(value: &str) -> Option<Value> {
     let (number, unit) = with_unit(value)?;
     match unit.as_str() {
         _ if number == 0 => duration(value),
-        "m" => Some(format!("{number}m").into()),
+        "m" => Some(format!("{number}min").into()),
         unit if unit.is_empty() || unit.starts_with("mo") => None,
         _ => duration(value),
     }

@@ -7,7 +7,6 @@ use auth::passdb::{PassdbEntry, Secret};
 use model::rights::Rights;
 
 use crate::file::Reader;
-use crate::key::Scope;
 use crate::section::{Tables, section};
 use crate::{MailLocation, UserPath};
 
@@ -19,29 +18,25 @@ section! {
     Acl requires [] {
         /// Whether users see mailboxes that others share with them.
         enabled: bool = true,
-        /// Whether users can grant rights to "anyone" and "authenticated". `roost acl` always can.
-        allow_anyone: bool = true,
+        /// Whether users can grant rights to "anyone" and "authenticated". If unset, such a grant covers only the
+        /// domain of the mailbox's user. With `true`, it covers all domains, as those of `roost acl` always do.
+        allow_anyone: Option<bool> = None,
         /// Prefix of the shared namespace. With "shared", bob's mailboxes appear as
-        /// shared/bob@example.org/NAME. Must be the same on all nodes and at all sites.
-        #[key(scope = Scope::AllSites)]
+        /// shared/bob@example.org/NAME.
         prefix: String = "shared".to_owned(),
-        /// With false, bob's INBOX appears as shared/bob@example.org, which is Dovecot's default. Must be the same
-        /// on all nodes and at all sites.
-        #[key(scope = Scope::AllSites)]
+        /// With false, bob's INBOX appears as shared/bob@example.org, which is Dovecot's default.
         explicit_inbox: bool = true,
         /// Whether the adoption of a store subscribes the users in a mailbox's ACL to it, if its owner is subscribed.
         /// Dovecot keeps their subscriptions in the owner's list if its shared namespace has subscriptions = yes.
         adopt_owners_subscriptions: bool = false,
-        /// Whether each user of a shared mailbox has a \Seen of their own. Must be the same on all nodes and at
-        /// all sites.
-        #[key(scope = Scope::AllSites)]
+        /// Whether each user of a shared mailbox has a \Seen of their own.
         private_seen: bool = false,
         /// Dovecot's INDEXPVT, from which a user's own \Seen flags are adopted, such as "~/Maildir/shared/%%u".
         /// %%u, %%n and %%d stand for the sharing user.
         private_index: Option<UserPath> = None,
         /// Accounts that every user's LIST asks for mailboxes. Others are asked if they share with that user.
         public: Vec<String> = Vec::new(),
-        /// Mailboxes that belong to no user. Must be the same on all nodes and at all sites, except for the paths.
+        /// Mailboxes that belong to no user. Each site has its own location and private_index.
         namespace: Tables<PublicNamespace> = Tables::default(),
     }
 }

@@ -10,7 +10,8 @@ use crate::value::ApiScope;
 section! {
     /// `[api]`
     Api requires [] {
-        /// Whether listen.admin_http uses TLS, with the certificates in `[tls]`.
+        /// Whether listen.admin_http uses TLS, with the certificates in `[tls]`. With api.tokens and an address beyond
+        /// loopback, this key is required.
         #[key(scope = Scope::SiteOrNode, edge = Used, arbiter = Used)]
         tls: bool = false,
         /// A bearer token. Without any, the API refuses every request. A reload applies changes.

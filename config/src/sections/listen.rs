@@ -140,6 +140,12 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         reader.complain_at("listen.admin_http", advice);
     }
 
+    if !admin_http.iter().all(loopback) && !config.api.tokens.is_empty() && !reader.has("api.tls") {
+        let advice = "api.tokens would cross the network in plain text; set tls = true in [api], or tls = false if \
+             something else encrypts the connections";
+        reader.complain_at("listen.admin_http", advice);
+    }
+
     if admin_http.iter().any(|endpoint| matches!(endpoint, Endpoint::Unix(_))) {
         reader.complain_at("listen.admin_http", "write an address and port");
     }

@@ -97,7 +97,7 @@ section! {
         /// Notifications to other systems.
         #[key(copied = Copied::AtFirst)]
         events: Events = Events::default(),
-        /// Periods for which removed mail is kept. Must be the same on all nodes and at all sites.
+        /// Periods for which removed mail is kept.
         retention: Tables<Retention> = Tables::default(),
         /// Backups of the running site. Must be the same on all nodes of a site.
         backup: Backup = Backup::default(),

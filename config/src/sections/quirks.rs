@@ -2,7 +2,6 @@
 
 use crate::file::Reader;
 use crate::key::OnRole::{Ignored, Used};
-use crate::key::Scope;
 use crate::section::section;
 use crate::value::{ImapWorkaround, Pop3Workaround, Separator};
 
@@ -14,7 +13,6 @@ section! {
         /// Format of POP3 UIDLs: %u is the UID and %v the UIDVALIDITY, with printf-style modifiers (%08Xu).
         /// The default is Dovecot's. A format with %f (file name) or %g (GUID) must be set before mail is
         /// adopted, because those UIDLs are stored during adoption.
-        #[key(scope = Scope::AllSites)]
         pop3_uidl_format: String = "%08Xu%08Xv".to_owned(),
         /// Hierarchy separator shown to IMAP clients: "/" or ".". Clients of a Dovecot or Courier Maildir may
         /// have cached names with ".", and treat mailboxes as new if it changes. Must be the same on all

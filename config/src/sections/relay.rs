@@ -14,8 +14,9 @@ section! {
     Relay requires [] {
         /// The "host:port" of each MTA. The first one that answers gets the message.
         to: Vec<String> = Vec::new(),
-        /// "none", "starttls" or "implicit". With TLS, the MTA's certificate must have its name in relay.to.
-        tls: RelayTls = RelayTls::None,
+        /// "none", "starttls" or "implicit". With TLS, the MTA's certificate must have its name in relay.to. If
+        /// unset, it is "starttls" if the password would leave this host, and otherwise "none".
+        tls: Option<RelayTls> = None,
         /// The CA of the MTAs' certificates. Defaults to the system's CAs.
         ca: Option<CaFile> = None,
         /// The name with which the node logs in at the MTA.
@@ -30,6 +31,13 @@ section! {
     }
 }
 
+impl Relay {
+    pub fn encryption(&self) -> RelayTls {
+        let is_exposed = self.password.is_some() && !self.to.iter().all(|to| auth::is_loopback(to));
+        self.tls.unwrap_or(if is_exposed { RelayTls::Starttls } else { RelayTls::None })
+    }
+}
+
 pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
     let relay = &config.relay;
     if relay.to.is_empty() && *relay != Relay::default() {
@@ -38,7 +46,7 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
     if !relay.to.iter().all(|to| is_host_and_port(to)) {
         reader.complain_at("relay.to", "write each MTA as a host and port, such as \"127.0.0.1:25\"");
     }
-    if relay.ca.is_some() && relay.tls == RelayTls::None {
+    if relay.ca.is_some() && relay.encryption() == RelayTls::None {
         reader.complain_at("relay.ca", "set relay.tls too");
     }
     if relay.user.is_some() != relay.password.is_some() {
@@ -48,5 +56,25 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
     let listener = config.listen.all().find(|(name, _)| name.starts_with("submission"));
     if let Some((name, _)) = listener.filter(|_| relay.to.is_empty() && config.is_full_node()) {
         reader.complain_at(&format!("listen.{name}"), "this service needs an MTA; name it in relay.to");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use crate::RelayTls;
+
+    #[test]
+    fn a_password_leaves_the_host_only_with_tls_unless_none_is_written() {
+        for (keys, expected) in [
+            ("to = ['mta.example.org:25']", RelayTls::None),
+            ("to = ['127.0.0.1:25', 'localhost:26']\npassword = 'x'", RelayTls::None),
+            ("to = ['127.0.0.1:25', 'mta.example.org:25']\npassword = 'x'", RelayTls::Starttls),
+            ("to = ['10.0.0.1:25']\npassword = 'x'\ntls = 'none'", RelayTls::None),
+        ] {
+            let config = crate::parse(&format!("[relay]\n{keys}"), Path::new("")).unwrap();
+            assert_eq!(config.relay.encryption(), expected, "{keys}");
+        }
     }
 }

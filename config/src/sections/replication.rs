@@ -52,11 +52,10 @@ section! {
         /// nor a CA.
         peers: Vec<String> = Vec::new(),
         /// Replication mode, which decides whether acknowledgements wait for this peer: "async",
-        /// "semi-prefer", "semi-require" or "standby".
-        mode: ReplicationMode = ReplicationMode::Async,
+        /// "semi-prefer", "semi-require" or "standby". Nothing waits for a peer that is sent nothing.
+        mode: ReplicationMode = ReplicationMode::SemiPrefer,
         /// Users to replicate with this peer: "ada@example.org", or "*@example.org" for a whole domain. "!"
         /// excludes. An account's former names count too. Must be the same at both sites.
-        #[key(scope = Scope::AllSites)]
         users: Vec<String> = vec!["*".to_owned()],
         /// Direction of replication: "both", "send" (accept nothing from the peer) or "receive" (send nothing
         /// to the peer).
@@ -171,7 +170,7 @@ pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
         if site.peers.is_empty() && !config.can_invite() {
             reader.complain_at(&key("peers"), "write the listen.peer of the other site's nodes");
         }
-        if site.direction == Direction::Receive && site.mode.is_semi_sync() {
+        if site.direction == Direction::Receive && site.mode.is_semi_sync() && reader.has(&key("mode")) {
             let advice = "a semi-synchronous mode cannot wait for a site that is sent nothing; set mode = \
                  \"async\"";
             reader.complain_at(&key("direction"), advice);

@@ -6,14 +6,13 @@ use model::user_pattern::{AccountNames, exclusion};
 
 use crate::duration::MailPeriod;
 use crate::file::Reader;
-use crate::key::Scope;
 use crate::section::section;
 
 section! {
     /// `[[retention]]`
-    #[key(scope = Scope::AllSites)]
     Retention requires ["keep"] {
-        /// User names, with the wildcards * and ?. "!" excludes. An account's former names count too. If several rules
+        /// User names, with the wildcards * and ?. "!" excludes. An account's former names count too, and so
+        /// does an alias that is written out. If several rules
         /// match, the longest period applies.
         users: Vec<String> = vec!["*".to_owned()],
         /// The age, since it was saved, until which removed mail is kept. "1y" is 365.25 days.

@@ -15,7 +15,7 @@ section! {
     /// `[sieve]`
     Sieve requires [] {
         /// The "host:port" of an MTA without TLS or a login, which takes the mail of redirect, vacation and notify
-        /// instead of relay.to. Without either, redirected messages stay in INBOX and no mail is sent.
+        /// instead of relay.to. Without either, a script with these commands is refused at its upload.
         #[key(copied = Copied::AtFirst)]
         submission: Option<String> = None,
         /// Scripts that run before the user's own script, which runs only if they keep the message. Each is a

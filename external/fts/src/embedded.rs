@@ -25,8 +25,6 @@ const META: &str = "meta.json";
 const WRITER_BYTES: usize = 16 << 20;
 /// Also bounds the documents that wait for tantivy's thread, to 8 MiB.
 const BATCH_TERMS: usize = 1 << 20;
-/// Indexing stops at this much free space, because the Raft log is on the same disk.
-const FREE_BYTES_MIN: u64 = 512 << 20;
 
 #[derive(Clone)]
 pub struct Embedded {
@@ -85,9 +83,9 @@ impl Embedded {
         sizes.insert(index.into(), self.size(index));
 
         let mut total: u64 = sizes.values().sum();
-        let limit = self
-            .bytes_max
-            .min((total + self.fs.space(&self.root)?.available_bytes).saturating_sub(FREE_BYTES_MIN));
+        let space = self.fs.space(&self.root)?;
+        let limit =
+            self.bytes_max.min((total + space.available_bytes).saturating_sub(space.reserved_from_caches()));
         if total >= limit {
             let mut others: Vec<PathBuf> = sizes.keys().filter(|other| *other != index).cloned().collect();
             others.sort_by_cached_key(|other| {

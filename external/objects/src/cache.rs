@@ -13,8 +13,6 @@ use nfs_compat::{Fs, Result};
 use crate::Key;
 
 pub(crate) const BLOCK_BYTES: usize = 256 << 10;
-/// The cache leaves this much space for the node's Raft state.
-const FREE_BYTES_MIN: u64 = 512 << 20;
 /// The value of `used` while the directories are measured or rotated. Nothing is added meanwhile.
 const BUSY: u64 = u64::MAX / 2;
 
@@ -70,7 +68,10 @@ impl BlockCache {
         let mut bytes = [block, &object_size.to_le_bytes()].concat();
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         if self.reserve(bytes.len())
-            && self.fs.space(&self.directory).is_ok_and(|space| space.available_bytes > FREE_BYTES_MIN)
+            && self
+                .fs
+                .space(&self.directory)
+                .is_ok_and(|space| space.available_bytes > space.reserved_from_caches())
         {
             let _ = self.fs.create(&self.paths(key, number)[0]).and_then(|file| file.write_at(&bytes, 0));
         }

@@ -63,6 +63,10 @@ impl Settings {
         self.values.remove(key).filter(|value| !value.is_empty())
     }
 
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.values.get(key).is_some_and(|value| !value.is_empty())
+    }
+
     pub(crate) fn take_all(&mut self) -> BTreeMap<String, String> {
         std::mem::take(&mut self.values)
     }

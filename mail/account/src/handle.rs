@@ -23,7 +23,7 @@ use crate::api::import::{Import, ImportChanges, ImportNote, ImportOutcome, Impor
 use crate::api::replication::{
     BlockedRemoval, BodyRef, PeerBacklog, ReceivedRecord, SentPositions, SyncReply, SyncRequest, SyncStatus,
 };
-use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan};
+use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan, UndoScope};
 use crate::api::{
     AccountResponse, Append, AppendedUids, Change, Expunge, HomesMoved, MailboxRef, Maintenance, Numbering,
     Refused, Reply, Request, Scan,
@@ -173,8 +173,9 @@ pub trait AccountHandle: Send + Sync {
     }
 
     /// Sends [`Restore::PlanUndo`].
-    async fn plan_undo(&self, since_ms: u64) -> Result<UndoPlan, Refused> {
-        let response = self.request(Maintenance::Restore(Restore::PlanUndo { since_ms }).into()).await?;
+    async fn plan_undo(&self, since_ms: u64, scope: UndoScope) -> Result<UndoPlan, Refused> {
+        let response =
+            self.request(Maintenance::Restore(Restore::PlanUndo { since_ms, scope }).into()).await?;
         let Reply::Restored(Restored::UndoPlan(plan)) = response.reply else { return Err(wrong_reply()) };
         Ok(plan)
     }

@@ -11,6 +11,7 @@
 pub mod app_password;
 pub mod attempts;
 pub mod authenticator;
+mod loopback;
 pub mod mechanism;
 pub mod passdb;
 pub mod penalty;
@@ -22,6 +23,7 @@ pub use authenticator::{
     Options, PassdbOptions, PlaintextPolicy, SaslExchange, SaslProgress, StartError, UserRecord,
     fresh_secret, release_lookup_permit,
 };
+pub use loopback::is_loopback;
 pub use mechanism::{Mechanism, Password};
 pub use model::user::UserName;
 pub use passdb::{ListedUser, PasswdFileOptions, StaticPassdbOptions, Unavailable, UserRange};

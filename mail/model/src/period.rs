@@ -35,6 +35,14 @@ pub fn ambiguous_minutes(text: &str) -> Option<u64> {
     (term.unit == "m" && term.number > 0).then_some(term.number)
 }
 
+/// Refuses such a period, for the places where the wrong reading does harm. The error says what to write.
+pub fn check_unambiguous(text: &str) -> Result<(), String> {
+    match ambiguous_minutes(text) {
+        Some(number) => Err(format!("{text:?} is ambiguous; write \"{number}min\" or \"{number} months\"")),
+        None => Ok(()),
+    }
+}
+
 /// A number and its unit.
 struct Term {
     number: u64,

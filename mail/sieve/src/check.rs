@@ -27,6 +27,8 @@ pub(crate) struct Checker {
     /// True once an `ihave` has named an unsupported extension. Later errors are deferred to run time.
     is_missing: bool,
     pub(crate) reads_body: bool,
+    /// The line of the first command that sends mail.
+    sends_at: Option<u32>,
     /// The names of the enclosing loops, innermost last.
     pub(crate) loops: Vec<Option<String>>,
 }
@@ -38,7 +40,12 @@ pub(crate) fn program(tree: &[Node], granted: &[&'static str]) -> Result<Program
     let block = checker.block(rest);
     match SieveErrors::of(checker.errors) {
         Some(errors) => Err(errors),
-        None => Ok(Program { block, reads_body: checker.reads_body, regex_bytes: checker.regexes.bytes }),
+        None => Ok(Program {
+            block,
+            reads_body: checker.reads_body,
+            sends_at: checker.sends_at,
+            regex_bytes: checker.regexes.bytes,
+        }),
     }
 }
 
@@ -178,6 +185,10 @@ impl Checker {
         let mut arguments = Arguments::of(node);
         let a = &mut arguments;
         let line = node.line;
+        if matches!(node.name.as_str(), "redirect" | "vacation" | "notify") {
+            self.sends_at.get_or_insert(line);
+        }
+
         let statement = match node.name.as_str() {
             "stop" => Statement::Stop,
             "discard" => Statement::Discard,

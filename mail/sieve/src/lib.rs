@@ -79,6 +79,7 @@ pub struct Script(Arc<Program>);
 struct Program {
     block: program::Block,
     reads_body: bool,
+    sends_at: Option<u32>,
     regex_bytes: usize,
 }
 
@@ -94,6 +95,28 @@ pub fn check(text: &[u8]) -> Result<Script, SieveErrors> {
 pub fn check_with(text: &[u8], granted: &[String]) -> Result<Script, SieveErrors> {
     let is_granted = |name: &&str| granted.iter().any(|one| one == name);
     compile(text, &extension::TRUSTED.into_iter().filter(is_granted).collect::<Vec<_>>())
+}
+
+/// What a script that is uploaded may do.
+#[derive(Clone, Debug)]
+pub struct UploadRules {
+    /// The operator's extensions that it may use.
+    pub granted: Arc<[String]>,
+    /// Whether the server has an MTA for redirects, replies and notifications.
+    pub can_send: bool,
+}
+
+impl UploadRules {
+    /// Like [`check_with`], but also refuses a script that would not do what it says.
+    pub fn check(&self, text: &[u8]) -> Result<(), SieveErrors> {
+        match check_with(text, &self.granted)?.0.sends_at {
+            Some(line) if !self.can_send => {
+                let text = "this server cannot send mail, because its administrator has not set relay.to";
+                Err(SieveError::new(line, text.to_owned()).into())
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
 }
 
 /// Like [`check()`], for a script of the operator, which may also run programs.

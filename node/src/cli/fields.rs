@@ -1,5 +1,6 @@
 //! Parses and evaluates the FIELDS of `roost fetch`. The names are the same as in doveadm.
 
+use account::snapshot::first_uids::FirstUids;
 use account::snapshot::uidl::UidlFormat;
 use account::{CachedFields, Fields, MailboxView, MessageView, Reader};
 use bytes::Bytes;
@@ -163,6 +164,7 @@ pub(crate) struct FetchSource<'a> {
     pub(crate) message: &'a MessageView,
     pub(crate) reader: &'a Reader,
     pub(crate) uidl: &'a UidlFormat,
+    pub(crate) first_uids: &'a FirstUids,
     pub(crate) body: Option<Body>,
 }
 
@@ -185,7 +187,7 @@ impl FetchSource<'_> {
             Field::Date(FetchDateKind::Sent, written) => self.sent(*written)?,
             Field::Date(FetchDateKind::Received, written) => date(message.internal_date, *written),
             Field::Date(FetchDateKind::Saved, written) => date(message.save_date, *written),
-            Field::Uidl => FetchFieldValue::Text(self.uidl.uidl(self.view.uid_validity, message)),
+            Field::Uidl => FetchFieldValue::Text(self.uidl.uidl(self.view, self.first_uids, message)),
             Field::StorageId => FetchFieldValue::Text(message.base.to_string()),
             Field::Text => FetchFieldValue::Octets { offset: 0, length: message.wire_size },
             Field::Headers => self.section(&[], SectionKind::Header)?,

@@ -30,6 +30,7 @@ mod reference;
 pub(crate) mod select_users;
 mod setup;
 mod shared_query;
+mod sites;
 mod stand_ins;
 mod table;
 pub(crate) mod target;

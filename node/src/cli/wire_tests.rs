@@ -46,7 +46,11 @@ fn account_operations_travel_as_their_commands() {
     check(for_ada(SetHold { reason: text() }), "hold set --reason=-x -- ada");
     check(for_ada(ReleaseHold), "hold release -- ada");
     check(
-        for_ada(UndoRemovals { since: "2026-12-01".parse().unwrap(), dry_run: false }),
+        for_ada(UndoRemovals {
+            since: "2026-12-01".parse().unwrap(),
+            dry_run: false,
+            include_operator: false,
+        }),
         "undo --since=2026-12-01 -- ada",
     );
     check(for_ada(GetQuota), "quota get -- ada");

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use super::admission;
 use super::reconfigure::all_sites::{self, PeerReply};
+use super::reconfigure::apply_settings::Terms;
 use super::reconfigure::shared_settings::SharedSettings;
 use super::same_tree::TreeCheck;
 use crate::admin::all_sites::{Answer, Question};
@@ -60,8 +61,8 @@ impl EnrolmentService {
                 Request::Admit { address, marker } => {
                     admission::grant(&self.node, &self.tree, caller, address, marker).await.and_then(to_json)
                 }
-                Request::Apply { settings, dry_run } => {
-                    self.apply(caller, settings, dry_run).await.and_then(to_json)
+                Request::Apply { settings, dry_run, based_on } => {
+                    self.apply(caller, settings, Terms { based_on, dry_run }).await.and_then(to_json)
                 }
             };
             if reply == Err(RosterRefusal::BadToken) {
@@ -260,10 +261,10 @@ impl EnrolmentService {
         &self,
         caller: Option<Caller>,
         settings: SiteSettings,
-        dry_run: bool,
+        terms: Terms,
     ) -> Result<PeerReply, RosterRefusal> {
         let peer = self.peer_site(caller.as_ref())?;
-        all_sites::apply_for_peer(Arc::clone(&self.node), peer, settings, dry_run).await
+        all_sites::apply_for_peer(Arc::clone(&self.node), peer, settings, terms).await
     }
 
     fn describe(&self, caller: Option<Caller>) -> Result<Description, RosterRefusal> {
@@ -277,7 +278,7 @@ impl EnrolmentService {
             return Ok(Description {
                 set_keys,
                 sites: roster.map(|roster| self.sites_for(&roster, &peer.name)).unwrap_or_default(),
-                settings: settings::for_site(&self.node.config, &peer),
+                settings: settings::for_site(&self.node.roster.applied(), &self.node.config_file, &peer),
                 is_caller_unreachable: !self
                     .node
                     .replicator

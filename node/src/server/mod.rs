@@ -565,8 +565,7 @@ struct Listeners {
 
 fn new_sasl_service(running: &NodeContext) -> Arc<sasl_service::SaslService> {
     Arc::new(sasl_service::SaslService {
-        auth: Arc::clone(&running.services.auth),
-        metrics: Arc::clone(&running.services.metrics),
+        services: Arc::clone(&running.services),
         networks: running.config.auth.sasl_networks.clone(),
         mta_decides_plaintext: running.config.auth.mta_decides_plaintext,
     })
@@ -648,7 +647,7 @@ async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)
     for (protocol, address) in addresses {
         tracing::info!(%protocol, %address, "listening");
     }
-    for warning in running.config.warnings() {
+    for warning in running.config.unserved_sources() {
         tracing::warn!("{warning}");
     }
 

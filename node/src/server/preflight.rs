@@ -52,7 +52,7 @@ pub(super) fn before_first_vote(config: &Config, keys: &Arc<KeyFiles>) -> Result
 
 /// Checks what the site's keys name, as the node's user.
 pub(super) fn examine_settings(config: &Config, keys: &Arc<KeyFiles>) -> PreflightReport {
-    let mut report = PreflightReport { warnings: config.warnings(), ..PreflightReport::default() };
+    let mut report = PreflightReport { warnings: config.unserved_sources(), ..PreflightReport::default() };
     report.check_settings(config, keys);
     // A node can serve without these, so they neither keep it from starting nor block other changes.
     report.warnings.extend(programs::for_mail(config).iter().map(ToString::to_string));
@@ -61,7 +61,7 @@ pub(super) fn examine_settings(config: &Config, keys: &Arc<KeyFiles>) -> Preflig
 
 /// Runs the checks that need nothing but the configuration itself.
 pub(crate) fn examine_text(file: &NodeFile, config: &Config) -> PreflightReport {
-    let warnings = [file.ignored_keys(), config.warnings()].concat();
+    let warnings = [file.ignored_keys(), config.unserved_sources()].concat();
     PreflightReport { warnings, ..PreflightReport::default() }
 }
 

@@ -14,6 +14,7 @@ mod clients;
 mod cluster;
 mod conflicts;
 mod corpus;
+mod defaults;
 mod delivery;
 mod fixtures;
 mod guards;

@@ -96,7 +96,6 @@ config:
   cluster:
     voters: 5
   mail:
-    keep_deleted: 7d
     name_escape: '\'
     reply_markers_from: "1970-01-01"
     mailbox:

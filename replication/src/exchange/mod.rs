@@ -86,6 +86,7 @@ impl Replicator {
     /// Takes note of a reply on the connection that is in use. Call it before the peer is marked as up.
     pub(crate) fn on_heartbeat_reply(&self, peer: &PeerSite, reply: &SiteHeartbeat) {
         self.note_refill_state(peer, reply);
+        peer.autoexpunge.lock().clone_from(&reply.autoexpunge);
         let is_back = !*peer.up.borrow();
         let mut state = peer.exchange.state.lock();
         let is_new_process = std::mem::replace(&mut state.run, reply.run) != reply.run;

@@ -30,6 +30,11 @@ impl Replicator {
         Arc::new(AccountPeers { replicator: Arc::clone(self), names: Box::new(names) })
     }
 
+    /// Announces the rules of a new configuration.
+    pub fn set_autoexpunge(&self, rules: setup::AutoexpungeRules) {
+        *self.autoexpunge.lock() = rules;
+    }
+
     /// Whether the peer may be the home of a mailbox and assign its UIDs.
     pub fn may_be_home(&self, site: SiteId) -> bool {
         self.peers.iter().any(|peer| peer.slot == site && peer.policy.may(SiteRole::Home))
@@ -107,6 +112,18 @@ impl setup::PeerTopology for AccountPeers {
 
     fn is_standby(&self) -> bool {
         self.replicator.host.get().is_some_and(|host| host.standby().reason().is_some())
+    }
+
+    fn other_autoexpunge(&self) -> Option<Vec<setup::AutoexpungeRules>> {
+        let names = self.names();
+        let mut all = vec![self.replicator.autoexpunge.lock().clone()];
+        for peer in self.replicator.peers.iter().filter(|peer| peer.policy.sends(&names)) {
+            if !*peer.up.borrow() {
+                return None;
+            }
+            all.extend(peer.autoexpunge.lock().clone());
+        }
+        Some(all)
     }
 
     fn time_at(&self, site: SiteId) -> Option<u64> {

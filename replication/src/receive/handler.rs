@@ -120,6 +120,16 @@ impl Handler for ReplicationHandler {
         Arc::clone(&receiver.host).has_sent_all(&to.site).await
     }
 
+    async fn knows_recipient(
+        &self,
+        from: PeerIdentity,
+        address: &str,
+        bare: Option<&str>,
+    ) -> Result<bool, String> {
+        let PeerCall { receiver, peer, .. } = self.call_from(&from).map_err(|error| error.to_string())?;
+        peer.report_recipient(&*receiver.host, address, bare).await.map_err(|error| error.to_string())
+    }
+
     async fn survey(&self, from: PeerIdentity, accounts: Vec<SurveyedAccount>) -> Result<Vec<Bytes>, String> {
         let PeerCall { receiver, peer, .. } = self.call_from(&from).map_err(|error| error.to_string())?;
         peer.report_versions(&*receiver.host, &accounts).await.map_err(|error| error.to_string())

@@ -34,7 +34,7 @@ section! {
         /// If `true`, plaintext_without_tls does not apply to listen.sasl, where the MTA has its own rule.
         mta_decides_plaintext: bool = false,
         /// Domain appended to user names that have none.
-        #[key(scope = Scope::AllSites, edge = Ignored)]
+        #[key(edge = Ignored)]
         default_realm: Option<String> = None,
         /// Rewrites each name before it is looked up. "%n" drops the domain.
         #[key(edge = Ignored)]
@@ -67,10 +67,10 @@ section! {
         /// cannot log in.
         #[key(copied = Copied::AtFirst, edge = Ignored)]
         local_hosts: Vec<String> = Vec::new(),
-        /// Whether an IMAP client may use UNAUTHENTICATE to log in again on the same connection. Turn it off
-        /// behind a proxy that checks logins. It is never offered to trusted_networks.
+        /// Whether an IMAP client may use UNAUTHENTICATE to log in again on the same connection. Behind a proxy
+        /// that checks logins, that would open any account. It is never offered to trusted_networks.
         #[key(edge = Ignored)]
-        unauthenticate: bool = true,
+        unauthenticate: bool = false,
         /// Maximum number of password hashes computed concurrently. 0 means one per processor.
         #[key(scope = Scope::SiteOrNode, edge = Ignored)]
         hashes_max: u32 = 0,

@@ -99,7 +99,8 @@ section! {
         jwks_url: Option<String> = None,
         /// oauth2: the accepted values of the iss claim. Required with jwks_url.
         issuers: Option<Vec<String>> = None,
-        /// oauth2: the accepted values of the aud claim. Required with jwks_url.
+        /// oauth2: the accepted values of the aud claim. Required. With "*", a token that the provider has issued to
+        /// any other application opens the user's mail too.
         audience: Option<Vec<String>> = None,
         /// Any other setting that a dovecot_file could have, such as { scope = "email" }. Values may be
         /// "file:PATH" or "env:NAME". The drivers passwd-file and static have none.

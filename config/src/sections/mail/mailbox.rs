@@ -25,7 +25,8 @@ section! {
         /// Whether a mailbox that is created this way is also subscribed.
         subscribe: bool = true,
         /// Messages are expunged this long after they were saved or moved here. "0s" keeps them. For this key,
-        /// name may have the wildcards * and ?.
+        /// name may have the wildcards * and ?. While sites differ, the longest age applies. A longer age applies at
+        /// once, and a shorter one after a restart.
         autoexpunge: MailPeriod = MailPeriod::of(Duration::ZERO),
     }
 }

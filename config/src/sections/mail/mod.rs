@@ -67,7 +67,6 @@ section! {
         name_escape: Option<String> = None,
         /// In mail that is received from this day on, such as "2030-12-31", markers like "AW:" and "SV:" count as
         /// "Re:" for thread ids. Choose a day that has not begun, set it at all sites, and never change it.
-        #[key(scope = Scope::AllSites)]
         reply_markers_from: Option<crate::Day> = None,
         /// With "automatic", another server's store is adopted when its account is first used. With "manual", it
         /// is left alone until `roost adopt`, and its user's logins and mail are deferred.
@@ -95,7 +94,7 @@ section! {
         hold: MailPeriod = MailPeriod::of(Duration::from_hours(7 * 24)),
         /// How long `roost account undelete` can bring a deleted account back. Its mail uses space for this long.
         /// With "0s", a deletion destroys the mail at once.
-        keep_deleted: MailPeriod = MailPeriod::of(Duration::ZERO),
+        keep_deleted: MailPeriod = MailPeriod::of(Duration::from_hours(7 * 24)),
         /// How long expunged messages are retained for `roost undelete`. If users download and delete their
         /// mail, all of it uses space for this long. When the volume is nearly full, an account's retained
         /// messages are removed the next time it is used. "0s" disables retention.
@@ -113,8 +112,7 @@ section! {
         encryption: Encryption = Encryption::default(),
         /// Object storage with the S3 API. Must be the same on all nodes of a site.
         objects: Objects = Objects::default(),
-        /// Settings for a named mailbox in every account, like Dovecot's mailbox { } block. Must be the same
-        /// on all nodes and at all sites.
+        /// Settings for a named mailbox in every account, like Dovecot's mailbox { } block.
         mailbox: Tables<Mailbox> = Tables::default(),
         /// A mailbox in every account that shows the matching messages of other mailboxes. Must be the same on
         /// all nodes of a site.
@@ -154,6 +152,15 @@ impl Value for Alternative {
 }
 
 impl Mail {
+    /// The patterns of mailbox names that have `autoexpunge`, each with its age.
+    pub fn autoexpunge(&self) -> Vec<(String, Duration)> {
+        let rule = |mailbox: &Mailbox| {
+            let name = model::MailboxName::new(&mailbox.name);
+            (name.map_or_else(|_| mailbox.name.clone(), |name| name.to_string()), mailbox.autoexpunge.length)
+        };
+        self.mailbox.iter().filter(|mailbox| !mailbox.autoexpunge.length.is_zero()).map(rule).collect()
+    }
+
     pub fn moves_to_objects(&self) -> bool {
         self.objects.url.is_some()
             && self.alternative.as_ref().is_some_and(|alternative| alternative.names_objects)

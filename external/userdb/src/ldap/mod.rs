@@ -57,7 +57,8 @@ impl LdapUsers {
         purposes: &[LookupPurpose],
         read: ReadFile<'_>,
     ) -> Result<Self, SettingsError> {
-        let servers = LdapServer::all(settings, read)?;
+        let binds_users = settings.flag("auth_bind")?;
+        let servers = LdapServer::all(settings, read, binds_users)?;
         settings.ignore(&["debug_level", "blocking", "ldap_version", "userdb_warning_disable"]);
         let anyone = Lookup::internal(
             UserName::parse("user@domain", None).map_err(|error| SettingsError::invalid("base", error))?,
@@ -103,7 +104,7 @@ impl LdapUsers {
         ];
 
         Ok(Self {
-            binds: settings.flag("auth_bind")?.then(|| Pool::new(servers.iter().map(LdapServer::anonymous))),
+            binds: binds_users.then(|| Pool::new(servers.iter().map(LdapServer::anonymous))),
             searches: Pool::new(servers),
             user_dn: user_dn.map(|dn| template("auth_bind_userdn", &dn)).transpose()?,
             has_pass_filter: pass_filter.is_some(),

@@ -47,7 +47,12 @@ enum Bind {
 }
 
 impl LdapServer {
-    pub(super) fn all(settings: &mut Settings, read: ReadFile<'_>) -> Result<Vec<Self>, SettingsError> {
+    /// With `binds_users`, users' passwords are sent to the servers too.
+    pub(super) fn all(
+        settings: &mut Settings,
+        read: ReadFile<'_>,
+        binds_users: bool,
+    ) -> Result<Vec<Self>, SettingsError> {
         let listed = settings.take("uris").or(settings.take("hosts")).unwrap_or_default();
         let mut urls = std::mem::take(&mut settings.urls);
         if urls.is_empty() {
@@ -58,10 +63,20 @@ impl LdapServer {
         }
 
         let bind = Bind::read(settings)?;
+        let urls = urls.iter().map(|url| complete(url)).collect::<Result<Vec<_>, _>>()?;
+        let sends_passwords = binds_users || matches!(bind, Bind::Simple { .. });
+        if sends_passwords
+            && !settings.has("tls")
+            && let Some(url) = urls.iter().find(|url| leaves_host_in_clear(url))
+        {
+            let why = format!(
+                "passwords would go to {url} in plain text; use ldaps://, or turn tls on, or turn it off to allow that"
+            );
+            return Err(SettingsError::invalid("tls", why));
+        }
+
         let tls = TlsOptions::read(settings, read)?;
-        urls.iter()
-            .map(|url| Ok(Self { url: complete(url)?, tls: tls.clone(), bind: bind.clone() }))
-            .collect()
+        Ok(urls.into_iter().map(|url| Self { url, tls: tls.clone(), bind: bind.clone() }).collect())
     }
 
     pub(super) fn anonymous(&self) -> Self {
@@ -88,6 +103,11 @@ impl Bind {
             None => Self::Anonymous,
         })
     }
+}
+
+fn leaves_host_in_clear(url: &str) -> bool {
+    url.split_once("://")
+        .is_some_and(|(scheme, host)| scheme.eq_ignore_ascii_case("ldap") && !auth::is_loopback(host))
 }
 
 /// Adds the default scheme and host.

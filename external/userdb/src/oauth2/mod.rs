@@ -17,6 +17,10 @@ use jwt::SigningKeys;
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
+const ANY_AUDIENCE: &str = "*";
+const NO_AUDIENCE: &str = "without it, a token that the provider has issued to any other application opens the user's \
+    mail; write the aud claim of the tokens for mail, or \"*\" to accept all";
+
 pub(crate) struct TokenUsers {
     /// A token must pass each of these. Their claims are merged.
     endpoints: Vec<(HttpService, TokenTransport)>,
@@ -80,10 +84,11 @@ impl TokenUsers {
         let mut conditions = Vec::new();
         for (key, claim) in [("issuers", "iss"), ("audience", "aud"), ("scope", "scope")] {
             match settings.take(key) {
+                Some(values) if key == "audience" && values.trim() == ANY_AUDIENCE => {}
                 Some(values) => conditions
                     .push((claim.to_owned(), values.split_whitespace().map(str::to_owned).collect())),
-                // A provider signs the tokens of all its applications with the same keys.
-                None if jwks.is_some() && key != "scope" => return Err(SettingsError::Missing(key)),
+                None if key == "audience" => return Err(SettingsError::invalid(key, NO_AUDIENCE)),
+                None if jwks.is_some() && key == "issuers" => return Err(SettingsError::Missing(key)),
                 None => {}
             }
         }

@@ -131,6 +131,7 @@ impl Guest {
             Change::Annotate { mailbox: None, .. }
             | Change::PrivateSeen { .. }
             | Change::EditScript(_)
+            | Change::Discard(_)
             | Change::RecordSieveHistory(_) => return Err(Denied::NoRight),
         })
     }

@@ -56,7 +56,7 @@ impl Guest {
     ) -> Self {
         let namespace = sharing.namespace_of(owner);
         Self {
-            who,
+            who: who.visiting(owner),
             purpose,
             owner: owner.into(),
             root,

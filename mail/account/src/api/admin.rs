@@ -7,7 +7,7 @@ use model::state::EntryExplanation;
 use model::{EntryId, MailboxId, MailboxName, ModSeq, Uid};
 use store::format::dbox::DboxKind;
 
-use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan};
+use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan, UndoScope};
 use crate::snapshot::MailboxView;
 
 /// Selects the messages to explain.
@@ -69,7 +69,7 @@ pub enum Restore {
     /// Restores a deleted mailbox under `name`.
     Undelete { mailbox: MailboxId, name: MailboxName },
     /// Lists what was removed since this UNIX time. Read-only.
-    PlanUndo { since_ms: u64 },
+    PlanUndo { since_ms: u64, scope: UndoScope },
     /// Carries out a part of that plan.
     Undo(UndoMailbox),
     /// Lists the expunged messages that can be restored. Read-only.

@@ -116,6 +116,9 @@ impl From<Numbering> for Request {
 pub enum Change {
     /// Adds messages to a mailbox atomically: delivery, APPEND, `roost save`.
     Append(Append),
+    /// A delivery that no mailbox gets. Under a legal hold or a retention period, it is retained as if it had been
+    /// expunged from INBOX.
+    Discard(Append),
     /// Adds a message and removes `uid`, atomically (RFC 8508).
     Replace {
         from: MailboxRef,
@@ -309,6 +312,8 @@ pub enum Expunge {
     DeletedAmong(Vec<Uid>),
     /// The listed messages, regardless of flags.
     Exactly(Vec<Uid>),
+    /// Likewise, by `roost expunge`. An undo leaves them out unless it is asked for them.
+    ByOperator(Vec<Uid>),
     /// The listed entries, regardless of their current UIDs. POP3 removes messages long after the client
     /// marked them.
     These(Vec<EntryId>),

@@ -2,6 +2,13 @@
 
 use model::{EntryId, MailboxId, MailboxName};
 
+/// Whose removals an undo reverses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UndoScope {
+    Users,
+    OperatorToo,
+}
+
 /// What was removed since some time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UndoPlan {
@@ -9,6 +16,8 @@ pub struct UndoPlan {
     pub mailboxes: Vec<UndoMailbox>,
     /// The number of removed messages that stay away because the account has a copy in their place.
     pub present: u64,
+    /// The number of messages that stay away because the operator has expunged them.
+    pub by_operator: u64,
     /// The number of removed messages whose bodies this site lacks.
     pub lost: u64,
     /// The UNIX milliseconds of the latest removal since that time whose mail is no longer retained.

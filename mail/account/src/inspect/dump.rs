@@ -74,10 +74,8 @@ pub fn dump(snapshot: &Snapshot, reader: &Reader, guids: &Guids, format: &UidlFo
         pop3_uidl_inbox: inbox.map_or_else(Vec::new, |view| {
             let ranks =
                 snapshot.metadata.legacy.pop3_ranks(view).unwrap_or_else(|| (0..view.len()).collect());
-            ranks
-                .into_iter()
-                .filter_map(|rank| Some(format.uidl(view.uid_validity, &view.get(rank)?)))
-                .collect()
+            let first = snapshot.metadata.first_uids(view.id);
+            ranks.into_iter().filter_map(|rank| Some(format.uidl(view, &first, &view.get(rank)?))).collect()
         }),
         mailboxes: snapshot
             .mailboxes

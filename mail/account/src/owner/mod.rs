@@ -355,6 +355,7 @@ impl Owner {
     fn change(&mut self, now: Now, change: Change) -> Result<Reply, Refused> {
         match change {
             Change::Append(append) => self.append(now, append),
+            Change::Discard(append) => self.discard(now, append),
             Change::Replace { from, uid, append } => self.replace(now, from, uid, append),
             Change::Copy { from, uids, to } => self.copy(now, from, &uids, &to),
             Change::Move { from, uids, to } => self.move_messages(now, from, &uids, &to),
@@ -403,6 +404,7 @@ impl Owner {
     ) -> Vec<Result<AccountResponse, Refused>> {
         if !self.batch.records.is_empty() {
             self.skip_uncommitted(now);
+            self.keep_first_uids(now);
             self.carry_seen(now);
         }
 

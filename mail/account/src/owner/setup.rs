@@ -38,6 +38,9 @@ pub const HOLD_DEFAULT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 pub const RESERVE_BYTES_MIN: u64 = 1 << 20;
 const RESERVE_INODES_MIN: u64 = 32;
 
+/// Patterns of mailbox names, each with the age at which its messages are expunged. The first that matches applies.
+pub type AutoexpungeRules = Vec<(String, Duration)>;
+
 /// An account's limits, retention periods and storage options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -55,8 +58,9 @@ pub struct Limits {
     pub hold_expunged: Duration,
     /// No message is destroyed until this long after it was saved, even if the volume is full.
     pub retention: Duration,
-    /// Patterns of mailbox names, each with the age at which its messages are expunged.
-    pub autoexpunge: Vec<(String, Duration)>,
+    pub autoexpunge: AutoexpungeRules,
+    /// The patterns among them whose age is the user's own, and therefore the same at all sites.
+    pub own_autoexpunge: Vec<String>,
     /// Whether to reclaim the space of removed messages in an adopted Dovecot mdbox or sdbox.
     pub purge_adopted: bool,
     /// A checkpoint up to this size is cheap and always written in full. Larger ones are extended by
@@ -83,6 +87,7 @@ impl Default for Limits {
             hold_expunged: Duration::ZERO,
             retention: Duration::ZERO,
             autoexpunge: Vec::new(),
+            own_autoexpunge: Vec::new(),
             purge_adopted: false,
             whole_checkpoint_bytes: 1 << 20,
             uidl_format: UidlFormat::default(),
@@ -153,6 +158,12 @@ pub trait PeerTopology: Send + Sync {
     /// Whether this site is a standby, which leaves UID assignment to another site.
     fn is_standby(&self) -> bool {
         false
+    }
+
+    /// The rules of each peer, and those that this site will have after a restart. `None` while a peer is out of reach,
+    /// because its rules may have changed.
+    fn other_autoexpunge(&self) -> Option<Vec<AutoexpungeRules>> {
+        Some(Vec::new())
     }
 
     /// The current time by the peer's clock, in UNIX milliseconds, if it has ever reported it.

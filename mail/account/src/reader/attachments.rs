@@ -25,8 +25,10 @@ pub enum Coverage {
     Complete,
     /// An extractor that reads other files has failed on one of these.
     FileFailed,
-    /// An extractor is down, or has failed on every file so far.
+    /// An extractor has failed on every file so far.
     ExtractorFailed,
+    /// A file has not been tried, so a search has no answer.
+    ExtractorDown,
 }
 
 pub trait AttachmentTexts: Send + Sync {

@@ -16,7 +16,7 @@ use model::MailboxId;
 use store::body::Body;
 use store::parallel;
 
-use super::attachments::{self, AttachmentTexts};
+use super::attachments::{self, AttachmentText, AttachmentTexts, Coverage};
 use super::window::Window;
 use super::{PARSE_BYTES_MAX, ReadError, Reader};
 use crate::api::now::Now;
@@ -45,7 +45,7 @@ impl Reader {
         mailbox: MailboxId,
         message: &MessageView,
         take: &mut dyn FnMut(message::search::Region, &str),
-    ) -> Result<attachments::Coverage, ReadError> {
+    ) -> Result<Coverage, ReadError> {
         let mut window = self.window(mailbox, message)?;
         let root = message::parse_source(&mut window, &Limits::default()).root;
         message::search::searchable_text(&root, &mut window, take);
@@ -217,7 +217,7 @@ struct Search<'a> {
     searcher: Option<&'a Weak<()>>,
     attachments: Option<&'a dyn AttachmentTexts>,
     /// The text of the attachments, once a key has needed it.
-    extracted: Option<String>,
+    extracted: Option<AttachmentText>,
     thread_rule: ThreadRule,
     whole: Option<(MimePart, Window)>,
 }
@@ -276,12 +276,18 @@ impl Search<'_> {
                 unread.insert((message::parse_source(&mut window, &Limits::default()).root, window))
             }
         };
+        if search(needle, root, window) {
+            return window.checked(true);
+        }
+
         // `window` keeps the error of a read.
-        let extract = |window| {
-            attachments::text_of(self.attachments, self.message, root, window).unwrap_or_default().text
-        };
-        let found = search(needle, root, window)
-            || needle.is_in_str(self.extracted.get_or_insert_with(|| extract(window)));
+        let extract =
+            || attachments::text_of(self.attachments, self.message, root, window).unwrap_or_default();
+        let extracted = self.extracted.get_or_insert_with(extract);
+        let found = needle.is_in_str(&extracted.text);
+        if !found && extracted.coverage == Coverage::ExtractorDown {
+            return Err(ReadError::Unavailable("the extractor of attachments is down".to_owned()));
+        }
         window.checked(found)
     }
 }

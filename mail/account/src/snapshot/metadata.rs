@@ -6,6 +6,7 @@ use std::sync::Arc;
 use model::{AccountState, MailboxId};
 use rpds::RedBlackTreeMapSync;
 
+use crate::snapshot::first_uids::FirstUids;
 use crate::snapshot::legacy_metadata::LegacyMetadata;
 use crate::snapshot::thread_rule::ThreadRule;
 
@@ -109,6 +110,7 @@ pub struct Metadata {
     values: RedBlackTreeMapSync<Option<MailboxId>, Values>,
     /// Internal metadata adopted from a legacy server.
     pub legacy: LegacyMetadata,
+    first_uids: RedBlackTreeMapSync<MailboxId, Arc<FirstUids>>,
     pub app_passwords: Values,
     pub jmap: Values,
     /// The rule that this account has instead of the site's.
@@ -130,6 +132,15 @@ impl Metadata {
             self.values.insert_mut(of, values);
         }
 
+        if let Some(mailbox) = of {
+            let first = FirstUids::read(raw_entries(state, of));
+            if first.is_empty() {
+                self.first_uids.remove_mut(&mailbox);
+            } else {
+                self.first_uids.insert_mut(mailbox, Arc::new(first));
+            }
+        }
+
         self.legacy.update(state, of);
         if of.is_none() {
             let below = |prefix| {
@@ -149,6 +160,10 @@ impl Metadata {
 
     pub fn get(&self, of: Option<MailboxId>, key: &MetadataKey) -> Option<&Arc<[u8]>> {
         self.app_passwords.get(key).or_else(|| self.jmap.get(key)).or_else(|| self.values.get(&of)?.get(key))
+    }
+
+    pub fn first_uids(&self, mailbox: MailboxId) -> Arc<FirstUids> {
+        self.first_uids.get(&mailbox).cloned().unwrap_or_default()
     }
 
     /// Each with its id.

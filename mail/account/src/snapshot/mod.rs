@@ -10,6 +10,7 @@ pub mod acl;
 pub mod change_log;
 pub(crate) mod chunks;
 pub(crate) mod columns;
+pub mod first_uids;
 pub mod legacy_metadata;
 mod mailboxes;
 pub mod metadata;

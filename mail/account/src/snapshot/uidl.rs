@@ -15,7 +15,8 @@ use std::sync::Arc;
 use model::{Uid, UidValidity};
 use store::dovecot::LegacyMessage;
 
-use crate::snapshot::MessageView;
+use crate::snapshot::first_uids::FirstUids;
+use crate::snapshot::{MailboxView, MessageView};
 
 const DEFAULT: &str = "%08Xu%08Xv";
 
@@ -73,8 +74,12 @@ impl UidlFormat {
         self.0.contains(&UidlToken::Base)
     }
 
-    /// The message's stored id if that is valid, otherwise the formatted one.
-    pub fn uidl(&self, validity: UidValidity, message: &MessageView) -> String {
+    /// The message's stored id if that is valid. Otherwise it is formatted, with the first UID that the message has had.
+    pub fn uidl(&self, view: &MailboxView, first: &FirstUids, message: &MessageView) -> String {
+        self.uidl_with(first.of(view, message).unwrap_or((view.uid_validity, message.uid)), message)
+    }
+
+    fn uidl_with(&self, (validity, uid): (UidValidity, Uid), message: &MessageView) -> String {
         if let Some(stored) = message.uidl.as_deref().filter(|stored| is_uidl(stored)) {
             return stored.to_owned();
         }
@@ -82,8 +87,8 @@ impl UidlFormat {
             Some(if part == UidlToken::Base { message.base.to_string() } else { message.entry.to_string() })
         };
         // Some file names are not valid in a UIDL response.
-        let made = self.expand((validity, message.uid), name);
-        made.unwrap_or_else(|| format!("{:08x}{:08x}", message.uid.get(), validity.get()))
+        let made = self.expand((validity, uid), name);
+        made.unwrap_or_else(|| format!("{:08x}{:08x}", uid.get(), validity.get()))
     }
 
     /// The id that a legacy server derived from a Maildir file name or GUID. Returns `None` if a needed value
@@ -181,7 +186,7 @@ mod tests {
     }
 
     fn uidl(format: &str, message: &MessageView) -> String {
-        UidlFormat::read(format).uidl(UidValidity::new(1_795_319_790).unwrap(), message)
+        UidlFormat::read(format).uidl_with((UidValidity::new(1_795_319_790).unwrap(), message.uid), message)
     }
 
     #[test]

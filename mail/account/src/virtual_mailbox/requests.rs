@@ -21,7 +21,7 @@ impl Request {
         let Self::Change(change) = self else { return (None, Vec::new()) };
 
         match change {
-            Change::Append(append) => (None, vec![&append.mailbox]),
+            Change::Append(append) | Change::Discard(append) => (None, vec![&append.mailbox]),
             Change::Replace { from, append, .. } => (Some(*from), vec![&append.mailbox]),
             Change::Copy { from, to, .. } | Change::Move { from, to, .. } => (Some(*from), vec![to]),
             Change::EditFlags(EditFlags { mailbox, .. }) | Change::Expunge { mailbox, .. } => {
@@ -150,6 +150,7 @@ impl VirtualMailbox {
             Expunge::Deleted => (view.deleted().collect(), Expunge::DeletedAmong),
             Expunge::DeletedAmong(uids) => (uids, Expunge::DeletedAmong),
             Expunge::Exactly(uids) => (uids, Expunge::Exactly),
+            Expunge::ByOperator(uids) => (uids, Expunge::ByOperator),
             Expunge::These(_) => return Err(Refused::MailboxGone),
         };
         let mut expunged = Vec::new();

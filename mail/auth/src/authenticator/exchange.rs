@@ -25,6 +25,12 @@ pub struct SaslExchange {
     kerberos: Option<KerberosExchange>,
 }
 
+impl SaslExchange {
+    pub fn facts(&self) -> &LoginContext {
+        &self.facts
+    }
+}
+
 /// The next step of a [`SaslExchange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SaslProgress {

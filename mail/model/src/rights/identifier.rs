@@ -43,6 +43,11 @@ const AUTHENTICATED: &str = "authenticated";
 const OWNER: &str = "owner";
 
 impl Identifier {
+    /// Grants rights to the group [`SAME_DOMAIN`](super::SAME_DOMAIN).
+    pub fn same_domain() -> Self {
+        Self { subject: AclSubject::Group(super::SAME_DOMAIN.to_owned()), is_negative: false }
+    }
+
     /// Parses an identifier that is already stored in an ACL, without validating it.
     pub fn of_stored(identifier: &str) -> Self {
         let (is_negative, name) = without_dash(identifier);

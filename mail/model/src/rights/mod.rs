@@ -205,7 +205,24 @@ pub struct AclPrincipal {
 /// Roost has no anonymous access.
 const EVERYBODY: [&str; 2] = ["anyone", "authenticated"];
 
+/// The group of the users who have the same domain as the account's user. It names no domain, so it follows a rename.
+pub const SAME_DOMAIN: &str = "@domain";
+
+/// `None` for a name without a domain.
+pub fn domain_of(user: &str) -> Option<&str> {
+    user.rsplit_once('@').map(|(_, domain)| domain)
+}
+
 impl AclPrincipal {
+    /// This user as a guest in the account of `owner`.
+    pub fn visiting(mut self, owner: &str) -> Self {
+        self.groups.retain(|group| group != SAME_DOMAIN);
+        if domain_of(&self.user) == domain_of(owner) {
+            self.groups.push(SAME_DOMAIN.to_owned());
+        }
+        self
+    }
+
     /// Whether an ACL identifier, without its `-`, matches this user. Groups are written `$name`, as in
     /// Dovecot.
     fn is_matched_by(&self, identifier: &str) -> bool {

@@ -5,6 +5,8 @@
 //! - A user who may not administer a mailbox learns nothing about its ACL. A user who may not see the mailbox
 //!   does not learn that it exists (RFC 4314 §6).
 
+use std::collections::BTreeMap;
+
 use account::api::acl::Grant;
 use account::owner::ops::acl::RightsUpdate;
 use account::{Change, Request};
@@ -16,6 +18,15 @@ use model::{MailboxId, MailboxName};
 use super::updates::UpdateMode;
 use super::{Imap, OnReply, StartResult, TaggedReply, bad, no, ok};
 use crate::{BackendRequest, SharedRequest};
+
+/// Whom a user's grant to `anyone` covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AnyoneReach {
+    /// It is refused.
+    Nobody,
+    OwnDomain,
+    AllDomains,
+}
 
 /// MYRIGHTS requires any one of these rights (RFC 4314 §4).
 const SHOW_RIGHTS: [Right; 6] =
@@ -106,8 +117,15 @@ impl Imap {
     fn entries(&self, mailbox: MailboxId) -> Vec<(String, Rights)> {
         let Some(user) = &self.user else { return Vec::new() };
         let listed = user.snapshot.access.get(mailbox).into_iter().flat_map(|list| list.iter());
-        let listed = listed.map(|(identifier, rights)| (identifier.to_owned(), rights));
-        std::iter::once((self.owner().to_owned(), Rights::ALL)).chain(listed).collect()
+        let same_domain = Identifier::same_domain().to_string();
+        let mut shown: BTreeMap<String, Rights> = BTreeMap::new();
+        for (identifier, rights) in listed {
+            let name =
+                if identifier == same_domain { AclSubject::Anyone.dovecot() } else { identifier.to_owned() };
+            let known = shown.entry(name).or_default();
+            *known = *known | rights;
+        }
+        std::iter::once((self.owner().to_owned(), Rights::ALL)).chain(shown).collect()
     }
 
     pub(super) fn set_acl(&mut self, set: &SetAcl) -> StartResult {
@@ -132,16 +150,38 @@ impl Imap {
             return Err(no(Code::Cannot, "The owner of a mailbox always has all rights in it"));
         }
 
-        let is_for_all = matches!(identifier.subject, AclSubject::Anyone | AclSubject::Authenticated);
-        let grants_rights =
-            !identifier.is_negative && !matches!(change, RightsUpdate::Remove) && !rights.is_empty();
-        if is_for_all && grants_rights && !self.options.allows_anyone {
+        let grant = Grant { identifier: identifier.to_string(), change, rights };
+        let is_for_all = matches!(identifier.subject, AclSubject::Anyone | AclSubject::Authenticated)
+            && !identifier.is_negative;
+        let is_for_domain = identifier == Identifier::same_domain();
+        let grants_rights = change != RightsUpdate::Remove && !rights.is_empty();
+        if (is_for_all || is_for_domain) && grants_rights && self.options.anyone == AnyoneReach::Nobody {
             return Err(no(Code::NoPerm, "This server does not allow sharing with all users"));
         }
 
-        let grants = vec![Grant { identifier: identifier.to_string(), change, rights }];
+        let grants = if is_for_all { self.grants_for_anyone(grant) } else { vec![grant] };
         let request = Request::Change(Change::Grant { mailbox: mailbox.clone(), grants });
         self.request_account(request, OnReply::Granted { mailbox, identifier, done })
+    }
+
+    /// Clients see the entries for all users and for the domain as one. Rights are added to one of them, and taken from both.
+    fn grants_for_anyone(&self, for_all: Grant) -> Vec<Grant> {
+        let for_domain = Grant { identifier: Identifier::same_domain().to_string(), ..for_all.clone() };
+        // A public namespace has no domain, and only the operator can give the right to administer it.
+        let is_public =
+            self.options.sharing.as_ref().is_some_and(|sharing| sharing.namespace_of(self.owner()).is_some());
+        let (chosen, other) = if is_public || self.options.anyone == AnyoneReach::AllDomains {
+            (for_all, for_domain)
+        } else {
+            (for_domain, for_all)
+        };
+
+        let taken = match chosen.change {
+            RightsUpdate::Add => return vec![chosen],
+            RightsUpdate::Remove => chosen.rights,
+            RightsUpdate::Replace => Rights::ALL.without(chosen.rights),
+        };
+        vec![chosen, Grant { change: RightsUpdate::Remove, rights: taken, ..other }]
     }
 
     /// Completes SETACL or DELETEACL, and announces to the affected user whether the mailbox is now visible.

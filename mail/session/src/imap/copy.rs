@@ -83,7 +83,7 @@ impl Imap {
             None => Expunge::Deleted,
             Some(set) => {
                 let chosen = selected.ranks(set, true)?;
-                Expunge::DeletedAmong(uids(&chosen, &selected.held))
+                Expunge::DeletedAmong([uids(&chosen, &selected.held), selected.take_marked(set)].concat())
             }
         };
         let mailbox = (&*selected.held).into();

@@ -67,6 +67,7 @@ use codec::imap::{Body, Code, Command, Encoder, Frame, Framer, MailboxNaming, St
 use model::rights::Identifier;
 use model::{MailboxName, SiteId};
 
+pub use access::AnyoneReach;
 pub use enable::Modes;
 use shared::SharedSelection;
 use tagged::{AfterReply, TaggedReply, bad, client_bug, no, ok, result_of};
@@ -111,8 +112,7 @@ pub struct Options {
     pub literal_bytes_max: usize,
     /// Failed logins after which the connection is closed.
     pub login_failures_max: u32,
-    /// Whether SETACL can grant rights to all users.
-    pub allows_anyone: bool,
+    pub anyone: AnyoneReach,
     /// This site's ID, if accounts are replicated to other sites.
     pub site: Option<SiteId>,
     /// The wire format of mailbox names. ENABLE can switch the encoding to UTF-8.

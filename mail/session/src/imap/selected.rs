@@ -20,6 +20,9 @@ const REPORTED_MAX: usize = 10_000;
 /// Maximum ranges of `\Recent` messages per session. The oldest range loses the flag first.
 const RECENT_RUNS_MAX: usize = 64;
 
+/// As many as the owner remembers former UIDs.
+const MARKED_MAX: usize = 10_000;
+
 pub(super) struct Selected {
     pub(super) name: MailboxName,
     pub(super) held: Arc<MailboxView>,
@@ -28,6 +31,8 @@ pub(super) struct Selected {
     /// The UID ranges that `$` stands for (RFC 5182).
     pub(super) saved: Vec<(Uid, Uid)>,
     pub(super) contexts: Vec<super::context::SearchContext>,
+    /// The UIDs that this session has marked `\Deleted`, of which UID EXPUNGE needs those that were renumbered.
+    marked: BTreeSet<Uid>,
     /// New messages whose items NOTIFY has yet to send.
     pub(super) unfetched: Vec<Uid>,
     /// The layout of the last BINARY section, which a download in pieces needs again.
@@ -77,6 +82,7 @@ impl Selected {
             keywords,
             saved: Vec::new(),
             contexts: Vec::new(),
+            marked: BTreeSet::new(),
             unfetched: Vec::new(),
             layout: None,
         }
@@ -88,6 +94,33 @@ impl Selected {
             return Ok(ranks_of_uids(&self.saved, &self.held));
         }
         ranks(set, uid, &self.held).map_err(|NoSuchMessage| super::bad("No such message"))
+    }
+
+    pub(super) fn note_marked(&mut self, uids: &[Uid]) {
+        self.marked.extend(uids);
+        while self.marked.len() > MARKED_MAX {
+            self.marked.pop_first();
+        }
+    }
+
+    /// Returns the marked UIDs in `set` that have left the view. The client may have sent the command before it read
+    /// that they were renumbered (R-U11).
+    pub(super) fn take_marked(&mut self, set: &SequenceSet) -> Vec<Uid> {
+        let Some(last) = self.marked.last() else { return Vec::new() };
+        let last = self
+            .held
+            .len()
+            .checked_sub(1)
+            .and_then(|rank| self.held.get(rank))
+            .map_or(*last, |one| one.uid.max(*last));
+        let ranges = set.resolve(last.get());
+
+        let is_named = |uid: &Uid| {
+            let at = ranges.partition_point(|range| *range.end() < uid.get());
+            ranges.get(at).is_some_and(|range| range.contains(&uid.get()))
+        };
+        let named = self.marked.extract_if(.., is_named);
+        named.filter(|uid| self.held.flags_of(*uid).is_none()).collect()
     }
 
     /// The mailbox's name and view in `snapshot`. `None` if it was deleted or its UIDVALIDITY changed.

@@ -10,7 +10,7 @@ use account::api::{EditFlags, FlagEdit, Reply};
 use account::{Change, MessageView};
 use codec::imap::command::{StoreAction, StoreCommand};
 use codec::imap::{Code, Tag};
-use model::{Flag, ModSeq, Uid};
+use model::{Flag, ModSeq, SystemFlag, Uid};
 
 use super::selected::uids;
 use super::updates::{FetchForm, UpdateMode, flags_of};
@@ -61,6 +61,10 @@ impl Imap {
 
         let mailbox = (&*selected.held).into();
         let uids = uids(&chosen, &selected.held);
+        if action != StoreAction::Remove && flags.contains(&Flag::System(SystemFlag::Deleted)) {
+            selected.note_marked(&uids);
+        }
+
         // A value that equals a message's mod-sequence is local, whatever its site bits. Values adopted from
         // a legacy server do not encode a site.
         let has = |told: u64| {

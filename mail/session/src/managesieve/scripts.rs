@@ -202,8 +202,8 @@ impl ManageSieve {
 }
 
 /// Validates a script, as the backend must for [`BackendRequest::CheckScript`]. The error has one line per problem.
-pub fn check(text: &[u8], user_extensions: &[String]) -> Result<(), String> {
-    sieve::check_with(text, user_extensions).map(drop).map_err(|errors| {
+pub fn check(text: &[u8], rules: &sieve::UploadRules) -> Result<(), String> {
+    rules.check(text).map_err(|errors| {
         let lines: Vec<String> =
             errors.iter().map(|error| format!("line {}: {}", error.line, error.text)).collect();
         lines.join("\r\n")

@@ -100,7 +100,7 @@ impl Pop3 {
                 return Err(ResumeError::Changed("the maildrop has changed"));
             }
 
-            let mut maildrop = Maildrop::new(Some(picture.view), &logged_in.snapshot.metadata.legacy);
+            let mut maildrop = Maildrop::new(Some(picture.view), &logged_in.snapshot.metadata);
             for (first, last) in mailbox::read_runs(&mut from)? {
                 for number in first..=last {
                     maildrop.delete(number).map_err(|_| ResumeError::Corrupt("invalid message number"))?;

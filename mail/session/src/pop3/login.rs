@@ -275,7 +275,7 @@ impl Pop3 {
         };
 
         let inbox = snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.clone());
-        self.maildrop = Maildrop::new(inbox, &snapshot.metadata.legacy);
+        self.maildrop = Maildrop::new(inbox, &snapshot.metadata);
         self.errors = 0;
         let (count, octets) = self.maildrop.remaining();
         self.ok(format!("Maildrop has {count} messages ({octets} octets)"));

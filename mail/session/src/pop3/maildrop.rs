@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use account::snapshot::legacy_metadata::LegacyMetadata;
+use account::snapshot::first_uids::FirstUids;
+use account::snapshot::metadata::Metadata;
 use account::{MailboxView, MessageView};
 use model::{EntryId, MailboxId, Uid};
 
@@ -16,6 +17,7 @@ pub(super) struct Maildrop {
     view: Option<Arc<MailboxView>>,
     /// Each message's rank in the view, if the POP3 order differs from UID order.
     ranks: Option<Vec<u32>>,
+    pub(super) first_uids: Arc<FirstUids>,
     /// Bitmap of deleted messages in POP3 order. Empty until the first DELE.
     deleted: Vec<u64>,
     /// The numbers of the messages that get `\Seen` at QUIT.
@@ -26,10 +28,11 @@ pub(super) struct Maildrop {
 }
 
 impl Maildrop {
-    pub(super) fn new(view: Option<Arc<MailboxView>>, legacy: &LegacyMetadata) -> Self {
+    pub(super) fn new(view: Option<Arc<MailboxView>>, metadata: &Metadata) -> Self {
         let octets = view.iter().flat_map(|view| view.iter()).map(|message| message.wire_size).sum();
-        let ranks = view.as_ref().and_then(|view| legacy.pop3_ranks(view));
-        Self { view, ranks, octets, ..Self::default() }
+        let ranks = view.as_ref().and_then(|view| metadata.legacy.pop3_ranks(view));
+        let first_uids = view.as_ref().map(|view| metadata.first_uids(view.id)).unwrap_or_default();
+        Self { view, ranks, first_uids, octets, ..Self::default() }
     }
 
     pub(super) fn mailbox(&self) -> Option<MailboxId> {

@@ -100,7 +100,7 @@ impl Pop3 {
             return String::new();
         };
         if unique_ids {
-            format!("{number} {}", self.uidl.uidl(view.uid_validity, &message))
+            format!("{number} {}", self.uidl.uidl(view, &self.maildrop.first_uids, &message))
         } else {
             format!("{number} {}", message.wire_size)
         }

@@ -518,7 +518,7 @@ impl Account {
             caches::of_account(&shared.fs, &shared.storage.cache_fs, &shared.caches, self.id);
 
         let mut limits = Limits { retention: self.files().retention(), ..shared.limits.clone() };
-        own_autoexpunge::apply(&self.location.autoexpunge, &mut limits.autoexpunge);
+        own_autoexpunge::apply(&self.location.autoexpunge, &mut limits);
         let mut configured = shared.configured.clone();
         if self.is_public() {
             // `[[mail.mailbox]]` is about the mailboxes of users.

@@ -11,7 +11,7 @@ use account::Snapshot;
 use account::snapshot::acl::AccessLists;
 use account::snapshot::user_history::UserHistory;
 use catalog::{Share, ShareTable, Store};
-use model::rights::{AclSubject, Identifier};
+use model::rights::{AclSubject, Identifier, domain_of};
 use nfs_compat::Fs;
 use parking_lot::Mutex;
 
@@ -76,6 +76,7 @@ impl AccountDirectory {
 
     fn sharers_by_grantee(&self) -> HashMap<String, Vec<Arc<str>>> {
         let mut sharers: HashMap<String, Vec<Arc<str>>> = HashMap::new();
+        let same_domain = Identifier::same_domain().to_string();
         for share in self.shares.store.read().iter() {
             let entry = self.catalog.read().entry(&share.account);
             if entry.record.generation() != share.generation {
@@ -84,6 +85,7 @@ impl AccountDirectory {
 
             let user: Arc<str> = entry.user().as_str().into();
             for grantee in self.present_grantees(share) {
+                let grantee = if grantee == same_domain { domain_key(&user) } else { grantee };
                 sharers.entry(grantee).or_default().push(Arc::clone(&user));
             }
         }
@@ -106,8 +108,14 @@ impl AccountDirectory {
         let subjects = [AclSubject::User(user.to_owned()), AclSubject::Anyone, AclSubject::Authenticated];
         let identifiers =
             groups.chain(subjects).map(|subject| Identifier { subject, is_negative: false }.to_string());
+        let identifiers = identifiers.chain([domain_key(user)]);
         identifiers.filter_map(|identifier| known.sharers.get(&identifier)).flatten().cloned().collect()
     }
+}
+
+/// Stands for all users of this one's domain. No identifier has a NUL.
+fn domain_key(user: &str) -> String {
+    format!("\0{}", domain_of(user).unwrap_or_default())
 }
 
 impl Account {

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use http_client::{HttpEndpoint, HttpRequest};
+use http_client::HttpEndpoint;
 use message::MimePart;
 use message::decoded_param;
 use parking_lot::Mutex;
@@ -178,7 +178,10 @@ impl Extraction<'_> {
     }
 
     fn pause(&self, why: &str) {
-        tracing::warn!(media_type = self.media_type, "searches leave attachments out for now: {why}");
+        tracing::warn!(
+            media_type = self.media_type,
+            "searches that need such attachments fail for now: {why}"
+        );
         *self.extractor.paused_until.lock() = Some(time::now() + PAUSE);
     }
 
@@ -211,8 +214,14 @@ impl Extraction<'_> {
             Ok((204 | 413 | 415 | 422, _)) => text(b""),
             Ok((status, _)) => {
                 let why = format!("{host} answers with status {status}");
-                // Tika answers with 500 if its parser fails, and a proxy before it with 502 or 504.
-                let is_about_file = status == 500 || (matches!(status, 502 | 504) && is_up(server));
+                // Tika answers with 500 if its parser fails, and with 503 if it runs out of memory. A proxy before it
+                // answers with 502 or 504.
+                let is_about_file = match status {
+                    500 => true,
+                    503 => self.await_recovery(server, RESTART_WAIT),
+                    502 | 504 => is_up(server),
+                    _ => false,
+                };
                 if is_about_file { Extracted::Failed(why) } else { Extracted::Down(why) }
             }
             Err(Timeout(_)) => {
@@ -227,22 +236,26 @@ impl Extraction<'_> {
         }
     }
 
-    /// Ends the pause that other files have caused meanwhile, or begins one if the server stays away.
-    fn await_recovery(&self, server: &HttpEndpoint, wait: Duration) {
+    /// Ends the pause that other files have caused meanwhile, or begins one if the server stays away. Returns whether it
+    /// is back.
+    fn await_recovery(&self, server: &HttpEndpoint, wait: Duration) -> bool {
         let until = time::now() + wait;
         while !is_up(server) {
             if time::now() >= until {
-                return self.pause(&format!("{} does not answer", server.host));
+                self.pause(&format!("{} does not answer", server.host));
+                return false;
             }
             std::thread::sleep(RESTART_POLL);
         }
         *self.extractor.paused_until.lock() = None;
+        true
     }
 }
 
-/// Not every path of Tika takes GET.
+/// Whether the server deals with an empty file.
 fn is_up(server: &HttpEndpoint) -> bool {
-    server.send(&HttpRequest::default(), PROBE_TIMEOUT).is_ok_and(|(status, _)| matches!(status, 200 | 405))
+    let reply = server.put_for_text("text/plain", b"", TEXT_BYTES_MAX, PROBE_TIMEOUT);
+    reply.is_ok_and(|(status, _)| matches!(status, 200 | 204 | 415 | 422))
 }
 
 fn is_hang_up(error: &std::io::Error) -> bool {

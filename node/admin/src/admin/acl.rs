@@ -228,7 +228,7 @@ impl AccountOperation for EffectiveRights {
                 who.groups.extend(self.groups.iter().cloned());
                 let common =
                     place.one.services.sharing.namespace_of(place.owner()).map(|namespace| namespace.rights);
-                rights_of(&who, &*place.one.snapshot()?, mailbox, common)
+                rights_of(&who.visiting(place.owner()), &*place.one.snapshot()?, mailbox, common)
             }
             // Only `Owner` can occur here, because the identifier was parsed from a user name.
             AclSubject::Owner | AclSubject::Anyone | AclSubject::Authenticated | AclSubject::Group(_) => {

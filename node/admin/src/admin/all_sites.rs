@@ -44,6 +44,14 @@ pub struct Answer {
     pub unreachable_sites: Vec<String>,
 }
 
+impl AdminContext {
+    /// Whether a request covers the peer sites. It does unless it says otherwise, or is one node's share.
+    pub fn covers_peers(&self, all_sites: Option<bool>) -> bool {
+        all_sites
+            .unwrap_or_else(|| self.forwarded().is_none() && !self.running.roster.peer_sites().is_empty())
+    }
+}
+
 impl Question {
     /// The answers of all sites together.
     pub async fn put_to_all(&self, context: &AdminContext) -> Result<Answer, AdminError> {

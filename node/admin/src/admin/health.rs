@@ -75,11 +75,12 @@ async fn compare_with_peers(running: &NodeContext) -> Vec<HealthFinding> {
             ));
         }
 
-        let keys = settings::differing(&settings::for_site(&running.config, &peer), &theirs.settings)?;
+        let own = settings::for_site(&running.roster.applied(), &running.config_file, &peer);
+        let keys = settings::differing(&own, &theirs.settings)?;
         Some(HealthFinding::new(
             HealthLevel::Degraded,
             format!("sites {} and {name} differ in {keys}", running.config.cluster.site),
-            "Write the same at both sites, and restart the nodes that you change.",
+            "Run `roost config apply` at the site that is right, or write the same at both. Then restart the nodes that need it.",
         ))
     };
     futures::future::join_all(peers.into_iter().map(compare)).await.into_iter().flatten().collect()

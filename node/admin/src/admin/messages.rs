@@ -59,7 +59,7 @@ impl AccountOperation for ExpungeMessages {
         let mut expunged = 0;
         for found in search_account(&one, &query).await? {
             for uids in found.uids().chunks(CHANGE_BATCH) {
-                let which = Expunge::Exactly(uids.to_vec());
+                let which = Expunge::ByOperator(uids.to_vec());
                 expunged += one.account.expunge((&*found.view).into(), which).await?.len();
             }
         }

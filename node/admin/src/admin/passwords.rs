@@ -212,6 +212,8 @@ pub fn parse_label(text: &str) -> Result<String, String> {
 }
 
 fn expiry(typed: &str, now: i64) -> Result<i64, AdminError> {
+    model::period::check_unambiguous(typed).map_err(|why| AdminError::usage(format!("--expires: {why}")))?;
+
     let time = match model::period::parse(typed) {
         Some(period) => Some(now.saturating_add_unsigned(period.as_secs())),
         None => time::typed::unix_s(typed, now),

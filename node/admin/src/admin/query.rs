@@ -50,9 +50,7 @@ impl ParsedQuery {
         let query = parser.all_keys()?;
 
         match parser.implausible {
-            Some(key) => Err(AdminError::usage(format!(
-                "{key} is too long ago, or more than a year ahead; correct it, or write ALL for all mail"
-            ))),
+            Some(why) => Err(AdminError::usage(why)),
             None => Ok(query),
         }
     }
@@ -134,7 +132,7 @@ struct Parser {
     words: VecDeque<QueryToken>,
     now_unix_s: i64,
     has_age: bool,
-    /// A key and its time, if that is unfit to select mail for removal.
+    /// Why a time is unfit to select mail for removal.
     implausible: Option<String>,
 }
 
@@ -256,7 +254,7 @@ impl Parser {
                 let start_s = typed.parse().map(|seconds| self.now_unix_s.saturating_sub(seconds));
                 // Such a number is a UNIX time, and not an age.
                 if start_s.is_ok_and(|start_s| start_s < typed::UNIX_SECONDS.start) {
-                    self.implausible = Some(format!("{upper} {typed}"));
+                    self.implausible = Some(out_of_range(upper, &typed));
                 }
                 self.has_age = true;
                 line.extend_from_slice(format!(" {typed}").as_bytes());
@@ -296,10 +294,20 @@ impl Parser {
         let time = time.ok_or_else(|| invalid_date(key, typed))?;
         self.has_age |= time.form == Form::Relative;
         if !(0..=self.now_unix_s.saturating_add(REMOVAL_AHEAD_MAX_S)).contains(&time.start_s()) {
-            self.implausible = Some(format!("{} {typed}", key.to_ascii_uppercase()));
+            self.implausible = Some(out_of_range(key, typed));
+        }
+        if let Err(why) =
+            model::period::check_unambiguous(typed.to_ascii_lowercase().trim_end_matches(" ago"))
+        {
+            self.implausible = Some(format!("{}: {why}", key.to_ascii_uppercase()));
         }
         Ok(time.start_s())
     }
+}
+
+fn out_of_range(key: &str, typed: &str) -> String {
+    let key = key.to_ascii_uppercase();
+    format!("{key} {typed} is too long ago, or more than a year ahead; correct it, or write ALL for all mail")
 }
 
 fn invalid_date(key: &str, typed: &str) -> AdminError {

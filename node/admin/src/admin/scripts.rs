@@ -188,7 +188,7 @@ async fn receive(context: &AdminContext) -> Result<Vec<u8>, AdminError> {
 }
 
 fn check(context: &AdminContext, text: &[u8]) -> Result<(), AdminError> {
-    sieve::check_with(text, &context.running.config.sieve.user_extensions).map(drop).map_err(|errors| {
+    context.running.services.filter.upload_rules().check(text).map_err(|errors| {
         let lines: Vec<String> =
             errors.iter().map(|error| format!("line {}: {}", error.line, error.text)).collect();
         AdminError::new(ErrorKind::Data, lines.join("\n"))

@@ -223,7 +223,7 @@ impl Undelete<'_> {
         last.ok_or_else(|| {
             let name = &self.user.user;
             let why = if services.registry.storage().keep_deleted.is_zero() {
-                "mail.keep_deleted is not set"
+                "mail.keep_deleted is 0"
             } else {
                 "it was not deleted, it was destroyed, or only another site has it"
             };

@@ -1,6 +1,6 @@
 //! Brings back the messages and mailboxes that were removed since a time, as far as they are still retained.
 
-use account::api::undo::UndoMailbox;
+use account::api::undo::{UndoMailbox, UndoScope};
 use account::handle::AccountHandle;
 use async_trait::async_trait;
 use schemars::JsonSchema;
@@ -19,6 +19,9 @@ pub struct UndoRemovals {
     /// Only report what would come back
     #[serde(default)]
     pub dry_run: bool,
+    /// Bring back what the operator has expunged too
+    #[serde(default)]
+    pub include_operator: bool,
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
@@ -29,6 +32,9 @@ pub struct RemovalsUndone {
     pub mailboxes: Vec<MailboxUndone>,
     /// The number of removed messages that were only moved, or had been restored in another way
     pub present: u64,
+    /// The number of messages that stay away because the operator has expunged them
+    #[serde(default)]
+    pub by_operator: u64,
     /// The number of removed messages whose bodies are missing at this site
     pub lost: u64,
     /// The time of the last removal whose mail is no longer kept at this site, if it is in the period
@@ -62,11 +68,13 @@ impl AccountOperation for UndoRemovals {
         // The removal, or an earlier undo, may still be on its way from another site.
         wait_for_peers(context, &one).await?;
 
-        let plan = one.account.plan_undo(self.since.start_ms()).await?;
+        let scope = if self.include_operator { UndoScope::OperatorToo } else { UndoScope::Users };
+        let plan = one.account.plan_undo(self.since.start_ms(), scope).await?;
         let seconds = |unix_ms: u64| i64::try_from(unix_ms.div_ceil(1000)).unwrap_or(i64::MAX);
         let mut reply = RemovalsUndone {
             dry_run: self.dry_run,
             present: plan.present,
+            by_operator: plan.by_operator,
             lost: plan.lost,
             not_kept_until: plan.released_until_ms.map(seconds).map(time::format::rfc3339),
             ..RemovalsUndone::default()

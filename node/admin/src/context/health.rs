@@ -15,8 +15,8 @@ use crate::time;
 
 /// How long a check of readiness waits for the user databases. Reading a large file takes a second or two.
 const USERS_WAIT: Duration = Duration::from_secs(5);
-pub(super) const AWAIT_REFILL: &str =
-    "Keep clients at the other site. `roost replication status` there shows the progress.";
+pub(super) const AWAIT_REFILL: &str = "Keep clients at the other site. `roost replication status` there shows the progress. If that site is lost, \
+     remove .roost/refilling from mail.root.";
 
 /// Why a load balancer should not send clients to this node.
 #[derive(Debug, thiserror::Error)]

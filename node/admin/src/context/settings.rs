@@ -5,13 +5,17 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use auth::passdb::SecretText;
-use config::{Config, Key, ReplicationSite, Scope};
+use config::{Config, ReplicationSite};
 use sha2::{Digest, Sha256};
 
-use crate::settings::keys::{is_below, is_own, must_agree, without_indexes};
+use crate::settings::keys::{NAMESPACE_PATHS, is_below, is_own, is_shared, must_agree, without_indexes};
 
 /// By key.
 pub type Digests = BTreeMap<String, String>;
+
+/// A digest leaves defaults out, so those of a key whose default has changed cannot be compared between releases. They get
+/// this suffix, which makes them another key.
+const REVISED: &str = "#2";
 
 /// Covers every key that is not a node's own. Nodes may keep a file in different places, so [`super::contents`]
 /// compares what the files hold.
@@ -21,6 +25,22 @@ pub fn for_nodes(config: &Config, config_file: &Path) -> Digests {
         names.filter(|key| must_agree(key) && key != "replication.site").collect()
     });
 
+    let mut all = digests(&comparable_keys(config, config_file), COMPARED.iter().map(String::as_str));
+    for site in config.replication.site.iter() {
+        let policy = (site.mode.name(), users_of(site), site.direction.name());
+        let may: Vec<&str> = site.may.iter().map(|role| role.name()).collect();
+        all.insert(
+            format!("the policy for site {}{REVISED}", site.name),
+            digest(format!("{policy:?} {may:?}")),
+        );
+
+        let bandwidth = [site.bandwidth, site.compare_bandwidth];
+        all.insert(format!("the bandwidth for site {}", site.name), digest(format!("{bandwidth:?}")));
+    }
+    all
+}
+
+fn comparable_keys(config: &Config, config_file: &Path) -> BTreeMap<String, String> {
     let mut set = changed_keys(config);
     let spellings = spellings(config, config_file);
     for value in set.values_mut() {
@@ -28,17 +48,7 @@ pub fn for_nodes(config: &Config, config_file: &Path) -> Digests {
             *value = value.replace(own, common);
         }
     }
-
-    let mut all = digests(&set, COMPARED.iter().map(String::as_str));
-    for site in config.replication.site.iter() {
-        let policy = (site.mode.name(), users_of(site), site.direction.name());
-        let may: Vec<&str> = site.may.iter().map(|role| role.name()).collect();
-        all.insert(format!("the policy for site {}", site.name), digest(format!("{policy:?} {may:?}")));
-
-        let bandwidth = [site.bandwidth, site.compare_bandwidth];
-        all.insert(format!("the bandwidth for site {}", site.name), digest(format!("{bandwidth:?}")));
-    }
-    all
+    set
 }
 
 /// What this node writes in a value, each with what all nodes have in its place.
@@ -63,9 +73,19 @@ fn spellings(config: &Config, config_file: &Path) -> Vec<(String, &'static str)>
     all
 }
 
-pub fn for_site(config: &Config, peer: &ReplicationSite) -> Digests {
-    let compared = Key::outermost(|key| key.scope == Scope::AllSites);
-    let mut all = digests(&changed_keys(config), compared.into_iter());
+/// Covers the shared keys, and the users that the two sites replicate.
+pub fn for_site(config: &Config, config_file: &Path, peer: &ReplicationSite) -> Digests {
+    static COMPARED: LazyLock<Vec<String>> =
+        LazyLock::new(|| config::key_names().into_iter().filter(|key| is_shared(key)).collect());
+
+    let mut set = comparable_keys(config, config_file);
+    set.retain(|key, _| {
+        !without_indexes(key)
+            .strip_prefix("acl.namespace.")
+            .is_some_and(|last| NAMESPACE_PATHS.contains(&last))
+    });
+
+    let mut all = digests(&set, COMPARED.iter().map(String::as_str));
     all.insert("replication.site.users".to_owned(), digest(users_of(peer)));
     all
 }
@@ -80,7 +100,7 @@ pub fn set_keys(config: &Config) -> BTreeSet<String> {
 pub fn differing(one: &Digests, other: &Digests) -> Option<String> {
     let differs =
         |(key, digest): &(&String, &String)| other.get(*key).is_some_and(|theirs| theirs != *digest);
-    let keys: Vec<&str> = one.iter().filter(differs).map(|(key, _)| key.as_str()).collect();
+    let keys: Vec<&str> = one.iter().filter(differs).map(|(key, _)| key.trim_end_matches(REVISED)).collect();
     (!keys.is_empty()).then(|| keys.join(", "))
 }
 
@@ -101,7 +121,8 @@ fn changed_keys(config: &Config) -> BTreeMap<String, String> {
 fn digests<'a>(set: &BTreeMap<String, String>, wanted: impl Iterator<Item = &'a str>) -> Digests {
     let digest_of = |wanted: &str| {
         let below: Vec<_> = set.iter().filter(|(key, _)| is_below(key, wanted)).collect();
-        (wanted.to_owned(), digest(format!("{below:?}")))
+        let suffix = if config::has_new_default(wanted) { REVISED } else { "" };
+        (format!("{wanted}{suffix}"), digest(format!("{below:?}")))
     };
     wanted.map(digest_of).collect()
 }

@@ -48,9 +48,6 @@ impl NodeContext {
                 "Set them with `roost config apply`. Any apply ends this warning.",
             );
         }
-        for reason in self.config.ambiguous_periods() {
-            add(reason, "Correct it on each node, and restart the node.");
-        }
 
         for why in self.services.relay.iter().flat_map(|relay| relay.failures()) {
             add(format!("node {node} cannot send mail through {why}"), "Check that MTA, and [relay].");

@@ -41,8 +41,14 @@ pub enum Request {
         /// A file that the caller has made in its mail tree. An arbiter has none.
         marker: Option<u64>,
     },
-    /// A peer site passes `config apply --all-sites` on. Needs its certificate.
-    Apply { settings: SiteSettings, dry_run: bool },
+    /// A peer site passes `config apply` on. Needs its certificate.
+    Apply {
+        settings: SiteSettings,
+        dry_run: bool,
+        /// The receiver's version at the dry run.
+        #[serde(default)]
+        based_on: Option<u64>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]

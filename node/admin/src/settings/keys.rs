@@ -19,10 +19,13 @@ pub fn must_agree(key: &str) -> bool {
     Key::named(key).properties.scope.must_agree()
 }
 
-/// Whether `roost config apply --all-sites` gives the value to the peer sites.
-pub fn reaches_peer_sites(key: &str) -> bool {
-    Key::named(key).properties.reaches_peer_sites()
+/// Whether the sites share the key.
+pub fn is_shared(key: &str) -> bool {
+    Key::named(key).properties.is_shared()
 }
+
+/// The keys in an entry of the shared `acl.namespace` that name one site's paths.
+pub const NAMESPACE_PATHS: [&str; 2] = ["location", "private_index"];
 
 /// Values by their dotted names. An array is one value, and so is a table with a dot in a key.
 pub type Leaves = BTreeMap<String, Value>;

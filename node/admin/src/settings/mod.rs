@@ -47,10 +47,10 @@ impl SiteSettings {
         Ok(Self { scripts: scripts.collect(), toml: table.to_string() })
     }
 
-    /// These settings, with a peer's in place of all that [reach peer sites](keys::reaches_peer_sites).
+    /// These settings, with a peer's in place of all that [are shared](keys::is_shared).
     pub fn with_shared_keys_of(&self, peer: &Self) -> Result<Self, String> {
-        let own = self.select(|key| !keys::reaches_peer_sites(key))?;
-        let mut shared = peer.select(keys::reaches_peer_sites)?;
+        let own = self.select(|key| !keys::is_shared(key))?;
+        let mut shared = peer.select(keys::is_shared)?;
 
         // The peer must not give the text of a Lua script by naming it as a Sieve script.
         for named in scripts::named_in(&own.table()?) {
@@ -59,6 +59,7 @@ impl SiteSettings {
 
         let mut table = shared.table()?;
         keys::overlay(&mut table, &own.table()?);
+        keep_namespace_paths(&mut table, &self.table()?);
         shared.scripts.extend(own.scripts);
         Ok(Self { toml: table.to_string(), scripts: shared.scripts })
     }
@@ -80,6 +81,22 @@ impl SiteSettings {
             errors.push("the settings and their scripts have more than 2 MiB".to_owned());
         }
         if errors.is_empty() { Ok(()) } else { Err(errors) }
+    }
+}
+
+/// Gives each public namespace the paths that it has in `own`.
+fn keep_namespace_paths(table: &mut Table, own: &Table) {
+    let known = own.get("acl").and_then(|acl| acl.get("namespace")?.as_array());
+    let entries = table.get_mut("acl").and_then(|acl| acl.get_mut("namespace")?.as_array_mut());
+
+    for entry in entries.into_iter().flatten().filter_map(toml::Value::as_table_mut) {
+        let Some(same) = known.into_iter().flatten().find(|own| own.get("name") == entry.get("name")) else {
+            continue;
+        };
+        for key in keys::NAMESPACE_PATHS {
+            entry.remove(key);
+            entry.extend(same.get(key).map(|path| (key.to_owned(), path.clone())));
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use config::{Config, ConfigError, Key};
 use nfs_compat::{DiskFs, Fs};
+use site_claim::seal::{self, Seal};
 use toml::Table;
 
 use super::keys::{self, Leaves};
@@ -12,7 +13,7 @@ use super::{SiteSettings, scripts, secrets};
 use crate::budgets::memory;
 use crate::frontend::key_files::{self, Copies};
 
-const BYTES_MAX: u64 = 1 << 20;
+const BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone)]
 pub struct NodeFile {
@@ -38,7 +39,11 @@ fn fit_to_machine(mut config: Config, written: &Table) -> Config {
 impl NodeFile {
     /// Fails with one message for each error, as do the other calls.
     pub fn read(path: &Path) -> Result<Self, Vec<String>> {
-        let bytes = DiskFs::new().read(path, BYTES_MAX).map_err(|error| vec![error.to_string()])?;
+        let bytes = DiskFs::new().read(path, BYTES_MAX + 1).map_err(|error| vec![error.to_string()])?;
+        if bytes.len() as u64 > BYTES_MAX {
+            return Err(vec![format!("{} has more than {} MiB", path.display(), BYTES_MAX >> 20)]);
+        }
+
         let text = String::from_utf8(bytes).map_err(|error| {
             let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
             let line = 1 + valid.filter(|byte| **byte == b'\n').count();
@@ -72,6 +77,21 @@ impl NodeFile {
     pub fn ignored_keys(&self) -> Vec<String> {
         let names = keys::leaves(&self.table).into_keys();
         names.filter_map(|name| Key::named(&name).warning_on(self.own.node.role)).collect()
+    }
+
+    /// The notes on new defaults, until this release has served the node. `config` is the node's.
+    pub fn new_defaults(&self, config: &Config) -> Vec<String> {
+        if seal::inspect(&config.node.state_dir).is_ok_and(|found| found != Seal::Missing) {
+            return Vec::new();
+        }
+
+        let taken = self.taken().ok().flatten();
+        let mut table = taken.and_then(|taken| taken.settings.table().ok()).unwrap_or_default();
+        keys::overlay(&mut table, &self.table);
+
+        let mut written = keys::leaves(&table).into_keys().collect::<Vec<_>>();
+        keys::visit_strings(&mut table, &mut |key, _| written.push(key.to_owned()));
+        config.new_defaults(|key| written.iter().any(|known| known == key))
     }
 
     /// `None` if the node keeps its whole configuration in the file.

@@ -199,9 +199,11 @@ struct DeliveryPlan {
 }
 
 impl Filter {
-    /// The operator's extensions that users' scripts may use.
-    pub fn user_extensions(&self) -> Arc<[String]> {
-        Arc::clone(&self.compiled.user_extensions)
+    pub fn upload_rules(&self) -> sieve::UploadRules {
+        sieve::UploadRules {
+            granted: Arc::clone(&self.compiled.user_extensions),
+            can_send: self.relay.is_some(),
+        }
     }
 
     pub fn new(
@@ -286,9 +288,10 @@ impl Filter {
             Some(_) | None => MailboxName::inbox(),
         };
 
-        let Some(append) = self.apply_hook(account, Append { mailbox, ..append }, envelope).await? else {
+        let offered = Append { mailbox, ..append };
+        let Some(append) = self.apply_hook(account, offered.clone(), envelope).await? else {
             report.action("discard");
-            return Ok(());
+            return Ok(retain_if_held(account, &offered).await?);
         };
 
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
@@ -368,6 +371,9 @@ impl Filter {
     ) -> Result<(), DeliveryError> {
         let DeliveryPlan { stores, redirects, generated, claims } = self.plan_actions(arrival, judged)?;
         let stored = self.store_copies(arrival, &stores).await?;
+        if !arrival.is_stored && stores.iter().all(|store| self.is_in_other_account(arrival, store)) {
+            retain_if_held(arrival.account, &arrival.append).await?;
+        }
 
         let is_sent_on = !redirects.is_empty();
         let states = if is_sent_on { claims.with_markers(&arrival.steps) } else { claims.all() };
@@ -515,6 +521,10 @@ impl Filter {
             }
         }
         Ok(stored)
+    }
+
+    fn is_in_other_account(&self, arrival: &DeliveryContext<'_>, store: &Store) -> bool {
+        arrival.account.snapshot().is_some_and(|own| self.sharing.account_for(&own, &store.mailbox).is_some())
     }
 
     /// Stores the message in the requested mailbox, or in INBOX if that mailbox cannot take it.
@@ -698,6 +708,14 @@ impl Filter {
             tracing::warn!("{script}: {what}");
         }
     }
+}
+
+/// Keeps a message that no mailbox of the account gets from escaping a legal hold or a retention period.
+async fn retain_if_held(account: &Arc<Account>, delivered: &Append) -> Result<(), Refused> {
+    // With the key of INBOX, a retry would be taken as stored there if the script had changed meanwhile.
+    let delivery = delivered.delivery.map(|key| DeliveryKey::derive(&key.0.to_le_bytes(), "\0discard"));
+    let append = Append { mailbox: MailboxName::inbox(), create: true, delivery, ..delivered.clone() };
+    account.change(Change::Discard(append)).await.map(drop)
 }
 
 /// The default action: store in INBOX.

@@ -9,6 +9,7 @@ use model::rights::Rights;
 use model::{MailboxName, SiteId};
 use replication::standby::Standby;
 use session::export::{Protocol, ResumeError, SessionExport};
+use session::imap::AnyoneReach;
 use session::imap::{self, Imap};
 use session::lmtp::{self, Lmtp};
 use session::managesieve::{self, ManageSieve};
@@ -143,7 +144,11 @@ fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
         },
         names: names(config),
         sharing: sharing(&config.acl),
-        allows_anyone: config.acl.allow_anyone,
+        anyone: match config.acl.allow_anyone {
+            None => AnyoneReach::OwnDomain,
+            Some(true) => AnyoneReach::AllDomains,
+            Some(false) => AnyoneReach::Nobody,
+        },
         reads_only: false,
         workarounds: imap::Workarounds {
             delays_new_mail: config.quirks.imap_workarounds.contains(&ImapWorkaround::DelayNewmail),

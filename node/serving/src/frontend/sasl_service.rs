@@ -16,18 +16,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use auth::passdb::Network;
-use auth::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, SaslExchange, SaslProgress};
+use auth::{LoginContext, LoginOutcome, LoginVerdict, SaslExchange, SaslProgress};
 use codec::dovecot_auth::{self, Auth, LINE_BYTES_MAX, MtaAuthFailure, Request};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+use session::LoginFailed;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 use tracing::Instrument;
 
 use crate::frontend::listener::{BoundListener, serve_mtas};
 use crate::frontend::stream::Stream;
+use crate::services::Services;
+use crate::services::admission::Occasion;
 use crate::telemetry::deferrals::{ClientOutcome, ServiceStep};
-use crate::telemetry::metrics::{ByResult, Metrics};
+use crate::telemetry::metrics::ByResult;
 use crate::time;
 
 /// Maximum concurrent exchanges per connection. An SMTP server process uses one.
@@ -44,8 +47,7 @@ type ExchangeStep = (u32, Option<(SaslExchange, SaslProgress)>);
 
 /// The handles that the connections of one listener share.
 pub struct SaslService {
-    pub auth: Arc<Authenticator>,
-    pub metrics: Arc<Metrics>,
+    pub services: Arc<Services>,
     /// The MTAs that may connect, besides those on this host.
     pub networks: Vec<Network>,
     pub mta_decides_plaintext: bool,
@@ -152,7 +154,7 @@ pub async fn next_line<R: AsyncBufReadExt + Unpin>(
 
 fn greeting(sasl: &SaslService, number: u64) -> String {
     // Offer all mechanisms. Only the MTA knows whether its client uses TLS.
-    let mechanisms = sasl.auth.mechanisms(true, true).into_iter();
+    let mechanisms = sasl.services.auth.mechanisms(true, true).into_iter();
     let mechanisms: Vec<_> = mechanisms.map(|name| (name.to_owned(), !name.starts_with("SCRAM"))).collect();
     dovecot_auth::greeting(std::process::id(), number, &rand::random(), &mechanisms)
 }
@@ -164,8 +166,8 @@ async fn begin(sasl: Arc<SaslService>, auth: Auth) -> ExchangeStep {
         mta_decides_plaintext: sasl.mta_decides_plaintext,
         ..LoginContext::direct(SERVICE, remote, secured)
     };
-    let begun = sasl.auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
-    (id, apply_delay(begun).await)
+    let begun = sasl.services.auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
+    (id, conclude(&sasl, begun).await)
 }
 
 async fn continue_exchange(
@@ -174,21 +176,33 @@ async fn continue_exchange(
     mut exchange: SaslExchange,
     response: Vec<u8>,
 ) -> ExchangeStep {
-    let progress = sasl.auth.step(&mut exchange, &response, time::now()).await;
-    (id, apply_delay(Some((exchange, progress))).await)
+    let progress = sasl.services.auth.step(&mut exchange, &response, time::now()).await;
+    (id, conclude(&sasl, Some((exchange, progress))).await)
 }
 
-/// Applies the client address's penalty delay to a finished exchange.
-async fn apply_delay(told: Option<(SaslExchange, SaslProgress)>) -> Option<(SaslExchange, SaslProgress)> {
-    if let Some((_, SaslProgress::Finished(checked))) = &told {
-        tokio::time::sleep(checked.delay.min(DELAY_MAX)).await;
+/// Applies the client address's penalty delay and the post-login programs to a finished exchange.
+async fn conclude(
+    sasl: &SaslService,
+    mut told: Option<(SaslExchange, SaslProgress)>,
+) -> Option<(SaslExchange, SaslProgress)> {
+    let Some((exchange, SaslProgress::Finished(checked))) = &mut told else { return told };
+    tokio::time::sleep(checked.delay.min(DELAY_MAX)).await;
+
+    if let LoginOutcome::Ok(record) = &checked.outcome {
+        let facts = *exchange.facts();
+        match sasl.services.may_use(Occasion::AtMta(record.clone()), &facts).await {
+            Ok(_) => {}
+            Err(LoginFailed::Unavailable(why)) => checked.outcome = LoginOutcome::TemporaryFailure(why),
+            Err(_) => checked.outcome = LoginOutcome::BadCredentials,
+        }
     }
     told
 }
 
 fn final_reply(sasl: &SaslService, id: u32, checked: LoginVerdict) -> String {
-    let note =
-        |outcome| sasl.metrics.deferrals.record(ServiceStep::Authentication, SERVICE, &checked.user, outcome);
+    let note = |outcome| {
+        sasl.services.metrics.deferrals.record(ServiceStep::Authentication, SERVICE, &checked.user, outcome)
+    };
     let (result, answer) = match checked.outcome {
         LoginOutcome::Ok(record) => {
             note(ClientOutcome::Served);
@@ -208,6 +222,6 @@ fn final_reply(sasl: &SaslService, id: u32, checked: LoginVerdict) -> String {
             ("plaintext", dovecot_auth::fail(id, MtaAuthFailure::Credentials, Some(reason)))
         }
     };
-    sasl.metrics.logins.get_or_create(&ByResult { protocol: SERVICE, result }).inc();
+    sasl.services.metrics.logins.get_or_create(&ByResult { protocol: SERVICE, result }).inc();
     answer
 }

@@ -12,6 +12,8 @@ use super::Services;
 pub(crate) enum Occasion<'a> {
     /// The passdbs and `on_login` have just accepted the client for this service.
     Login(UserRecord),
+    /// Likewise, for a client of an MTA, which gets no session here.
+    AtMta(UserRecord),
     /// A client that has logged in to one service asks for the work of another, as when it sends by JMAP.
     OtherService(&'a UserRecord, &'a Proof),
     /// A push is due for a client that has logged in with this name, and is not connected.
@@ -27,6 +29,9 @@ impl Services {
     ) -> Result<UserRecord, LoginFailed> {
         let applicant = match occasion {
             Occasion::Login(record) => return self.admit(record, facts).await,
+            Occasion::AtMta(record) => {
+                return self.login_fields.run_programs(&record, facts).await.map(|_| record);
+            }
             Occasion::OtherService(record, proof) => Applicant::LoggedIn(record, proof),
             Occasion::Push(login) => Applicant::Absent(login),
         };

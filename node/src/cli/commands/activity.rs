@@ -8,6 +8,7 @@ use crate::admin::activity::{LIMIT_DEFAULT, ListActivity, Topic};
 use crate::admin::all_sites::Question;
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
+use crate::cli::sites::SitesArgs;
 use crate::cli::table::{node_at, or_dash, table};
 use crate::telemetry::activity::{Activity, ActivityKind};
 use crate::time::format;
@@ -29,18 +30,17 @@ pub(crate) struct ActivityArgs {
     /// The most lines to show
     #[arg(long, value_name = "N", default_value_t = LIMIT_DEFAULT)]
     limit: usize,
-    /// Ask the peer sites too; exits with 75 if one gives no complete answer
-    #[arg(long)]
-    all_sites: bool,
+    #[command(flatten)]
+    sites: SitesArgs,
 }
 
 pub(crate) async fn run(context: &Context, args: ActivityArgs) -> Result<Exit, AdminError> {
-    let ActivityArgs { user, only, matching, limit, all_sites } = args;
+    let ActivityArgs { user, only, matching, limit, sites } = args;
     let text = |all: &Vec<Activity>| {
         table(["TIME (UTC)", "NODE", "SERVICE", "REMOTE", "WHAT"], &all.iter().map(row).collect::<Vec<_>>())
     };
     let list = ListActivity { user, only, matching, limit };
-    if !all_sites {
+    if !sites.covers_peers(context) {
         return context.on_site(list, text).await;
     }
 

@@ -102,6 +102,7 @@ fn fetch(
 
     let mut exit = Exit::Ok;
     for MailboxMatches { name, view, messages } in search(one, mailboxes, &reader, typed)? {
+        let first_uids = one.snapshot()?.metadata.first_uids(view.id);
         for message in &messages {
             let mut source = FetchSource {
                 user: one.name(),
@@ -110,6 +111,7 @@ fn fetch(
                 message,
                 reader: &reader,
                 uidl: &printer.uidl,
+                first_uids: &first_uids,
                 body: None,
             };
 

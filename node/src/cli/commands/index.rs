@@ -81,7 +81,7 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
                         "text index: {messages} messages, {indexed} added; {lacking}, which the log names"
                     )
                 }
-                Coverage::ExtractorFailed => {
+                Coverage::ExtractorFailed | Coverage::ExtractorDown => {
                     let why = format!("{lacking}; see the log, check search.extract, and run this again");
                     return Err(AdminError::new(ErrorKind::TryAgain, why));
                 }

@@ -8,8 +8,9 @@ use crate::admin::sessions::KickUser;
 use crate::admin::{AdminError, ErrorKind, SiteOperation as _};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
+use crate::cli::sites::SitesArgs;
 
-/// Disconnect a user's sessions, for all protocols and on all nodes of the site
+/// Disconnect a user's sessions, for all protocols and on all nodes of all sites
 ///
 /// Exits with 75 if a node or a site is unreachable.
 #[derive(Debug, Args)]
@@ -17,9 +18,8 @@ pub(crate) struct KickArgs {
     /// User, or a pattern such as '*@example.org'
     #[arg(value_name = "USER")]
     user: String,
-    /// End the sessions at the peer sites too
-    #[arg(long)]
-    all_sites: bool,
+    #[command(flatten)]
+    sites: SitesArgs,
 
     /// Set by the owner of an account, for the nodes that may have sessions with a revoked password.
     #[arg(long, hide = true)]
@@ -38,7 +38,11 @@ pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Admi
         return context.respond("", json!(kick.on_this_node(context).await)).await;
     }
 
-    let reply = if args.all_sites { kick.at_all_sites(context).await? } else { kick.run(context).await? };
+    let reply = if args.sites.covers_peers(context) {
+        kick.at_all_sites(context).await?
+    } else {
+        kick.run(context).await?
+    };
     let noun = if reply.kicked == 1 { "session" } else { "sessions" };
     context.respond(format!("{} {noun} ended\n", reply.kicked), json!(reply)).await?;
     Ok(if reply.is_complete() { Exit::Ok } else { Exit::Error(ErrorKind::TryAgain) })

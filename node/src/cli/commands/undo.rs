@@ -34,6 +34,9 @@ pub(crate) struct UndoArgs {
     /// Only report what would come back
     #[arg(long)]
     dry_run: bool,
+    /// Bring back what `roost expunge` has removed too
+    #[arg(long)]
+    include_operator: bool,
 }
 
 impl UndoArgs {
@@ -47,7 +50,8 @@ impl UndoArgs {
 }
 
 pub(crate) async fn run(context: &Context, args: &UndoArgs) -> Result<Exit, AdminError> {
-    let undo = &UndoRemovals { since: args.since, dry_run: args.dry_run };
+    let undo =
+        &UndoRemovals { since: args.since, dry_run: args.dry_run, include_operator: args.include_operator };
     undo.check()?;
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     let many = chosen.many;
@@ -94,6 +98,12 @@ fn text(user: &str, reply: &RemovalsUndone) -> String {
     for MailboxUndone { mailbox, recreated, messages } in &reply.mailboxes {
         text +=
             &format!("  {mailbox}: {messages}{}\n", if *recreated { ", and the mailbox itself" } else { "" });
+    }
+    if reply.by_operator > 0 {
+        let count = reply.by_operator;
+        text += &format!(
+            "  {count} that the operator has expunged stay away, unless you add --include-operator\n"
+        );
     }
     if reply.present > 0 {
         text += &format!("  {} removed messages still have a copy in the account\n", reply.present);

@@ -8,10 +8,11 @@ use crate::admin::all_sites::Question;
 use crate::admin::sessions::{ListSessions, SessionEntry};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
+use crate::cli::sites::SitesArgs;
 use crate::cli::table::{node_at, or_dash, table};
 use crate::time::format;
 
-/// List the live sessions on all nodes of the site, with user, address and current command
+/// List the live sessions on all nodes of all sites, with user, address and current command
 ///
 /// A session that is proxied to the node that owns its account is listed once, under that node.
 #[derive(Debug, Args)]
@@ -19,14 +20,13 @@ pub(crate) struct WhoArgs {
     /// Show only users that match this pattern
     #[arg(value_name = "PATTERN")]
     pattern: Option<String>,
-    /// Ask the peer sites too; exits with 75 if one gives no complete answer
-    #[arg(long)]
-    all_sites: bool,
+    #[command(flatten)]
+    sites: SitesArgs,
 }
 
 pub(crate) async fn run(context: &Context, args: &WhoArgs) -> Result<Exit, AdminError> {
     let list = ListSessions { pattern: args.pattern.clone() };
-    if !args.all_sites {
+    if !args.sites.covers_peers(context) {
         return context.on_site(list, |sessions| text(sessions)).await;
     }
 

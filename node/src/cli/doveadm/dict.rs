@@ -13,7 +13,7 @@ impl DoveadmCall {
 
         match (verb, rest) {
             ("get", []) => {
-                let (exit, found) = self.ask(&GetDictValue(at))?;
+                let (exit, found) = self.ask(&GetDictValue(at), &[])?;
                 found
                     .into_iter()
                     .flat_map(|found: DictEntries| found.entries.into_values())
@@ -21,7 +21,7 @@ impl DoveadmCall {
                 Ok(exit)
             }
             ("iter", []) => {
-                let (exit, found) = self.ask(&ListDictValues(at))?;
+                let (exit, found) = self.ask(&ListDictValues(at), &[])?;
                 self.print("tab", &DICT, &found.map(dict_rows).unwrap_or_default())?;
                 Ok(exit)
             }

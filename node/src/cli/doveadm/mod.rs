@@ -142,7 +142,7 @@ impl DoveadmCall {
     }
 
     fn flush_cache(&self) -> Result<Exit, AdminError> {
-        let (exit, flushed) = self.ask(&FlushAuthCache)?;
+        let (exit, flushed) = self.ask(&FlushAuthCache, &[])?;
         if let Some(flushed) = flushed {
             print_line(format_args!("{} cache entries flushed", flushed.entries));
         }

@@ -33,12 +33,20 @@ impl DoveadmCall {
     }
 
     /// The reply of a site's operation. `None` if it failed, which the node has reported.
-    pub(super) fn ask<O>(&self, operation: &O) -> Result<(Exit, Option<O::Reply>), AdminError>
+    pub(super) fn ask<O>(
+        &self,
+        operation: &O,
+        options: &[&str],
+    ) -> Result<(Exit, Option<O::Reply>), AdminError>
     where
         O: SiteOperation<Reply: serde::de::DeserializeOwned>,
     {
+        let mut words = wire::for_site(operation);
+        let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
+        words.splice(end..end, options.iter().map(|option| (*option).to_owned()));
+
         let mut output = Vec::new();
-        let exit = self.send(wire::for_site(operation), CommandInput::Empty, &mut output)?;
+        let exit = self.send(words, CommandInput::Empty, &mut output)?;
         Ok((exit, if output.is_empty() { None } else { Some(wire::decode(&output)?) }))
     }
 

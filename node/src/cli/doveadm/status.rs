@@ -51,7 +51,7 @@ impl DoveadmCall {
         }
 
         let everyone = LookUpUsers { pattern: pattern.cloned().unwrap_or_else(|| "*".to_owned()) };
-        let (listed, found) = self.ask(&everyone)?;
+        let (listed, found) = self.ask(&everyone, &[])?;
         let users: Vec<String> = found.into_iter().flat_map(|found| found.users.into_keys()).collect();
         if pattern.is_some() {
             let row = |user: &String| {

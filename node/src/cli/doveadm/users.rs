@@ -24,7 +24,7 @@ const WHO: [Column<'_>; 5] = [
 
 impl DoveadmCall {
     pub(super) fn user(&self, pattern: &str) -> Result<Exit, AdminError> {
-        let (exit, found) = self.ask(&LookUpUsers { pattern: pattern.to_owned() })?;
+        let (exit, found) = self.ask(&LookUpUsers { pattern: pattern.to_owned() }, &[])?;
         for (user, fields) in found.into_iter().flat_map(|found| found.users) {
             if is_pattern(pattern) {
                 print_line(user);
@@ -40,7 +40,7 @@ impl DoveadmCall {
 
     /// Sessions have no processes, so their ids stand for the pids.
     pub(super) fn who(&self, pattern: Option<&String>) -> Result<Exit, AdminError> {
-        let (exit, sessions) = self.ask(&ListSessions { pattern: pattern.cloned() })?;
+        let (exit, sessions) = self.ask(&ListSessions { pattern: pattern.cloned() }, &["--this-site"])?;
         let sessions = sessions.unwrap_or_default();
 
         let mut groups: BTreeMap<(&String, &String), Vec<&SessionEntry>> = BTreeMap::new();

@@ -85,7 +85,6 @@ pub(crate) fn run(args: &InitArgs, globals: &Globals) -> Result<Exit, AdminError
         draft.set_passwd_file("users".to_owned());
     }
 
-    draft.set("mail.keep_deleted", "7d");
     draft.set("mail.mailbox", MAILBOXES.map(special_mailbox).to_vec());
     if has_no_older_mail(&draft.load()?.mail.root, &file) {
         FOR_NEW_TREES.into_iter().for_each(|(key, value)| draft.set(key, value));

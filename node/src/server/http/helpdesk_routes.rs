@@ -81,9 +81,8 @@ struct ActivityFilter {
     /// The most items in the reply, 100 by default
     #[schemars(range(max = 1000))]
     limit: Option<usize>,
-    /// Ask the peer sites too
-    #[serde(default)]
-    all_sites: bool,
+    /// With false, the peer sites are not asked
+    all_sites: Option<bool>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -97,7 +96,7 @@ async fn activity(call: ApiCall, filter: ActivityFilter) -> Result<ActivityList,
     let limit = filter.limit.unwrap_or(crate::admin::activity::LIMIT_DEFAULT);
     let list = ListActivity { user: call.user, only: filter.only, matching: filter.matching, limit };
 
-    let items = if filter.all_sites {
+    let items = if call.context.covers_peers(filter.all_sites) {
         Question::Activity(list).put_to_all(&call.context).await?.activity
     } else {
         list.run(&call.context).await?

@@ -179,16 +179,15 @@ async fn replication(call: ApiCall, paging: Paging) -> Result<Page<NodePeers>, A
 struct SessionFilter {
     /// Only users that match, as in *@example.org
     pattern: Option<String>,
-    /// Ask the peer sites too
-    #[serde(default)]
-    all_sites: bool,
+    /// With false, the peer sites are not asked
+    all_sites: Option<bool>,
     #[serde(flatten)]
     paging: Paging,
 }
 
 async fn sessions(call: ApiCall, filter: SessionFilter) -> Result<Page<SessionEntry>, AdminError> {
     let list = ListSessions { pattern: filter.pattern };
-    let sessions = if filter.all_sites {
+    let sessions = if call.context.covers_peers(filter.all_sites) {
         Question::Sessions(list).put_to_all(&call.context).await?.sessions
     } else {
         list.run(&call.context).await?
@@ -217,14 +216,13 @@ async fn account(call: ApiCall, _: NoParameters) -> Result<AccountEntry, AdminEr
 
 #[derive(Deserialize, JsonSchema)]
 struct KickScope {
-    /// End the sessions at the peer sites too
-    #[serde(default)]
-    all_sites: bool,
+    /// With false, the sessions at the peer sites go on
+    all_sites: Option<bool>,
 }
 
 async fn kick(call: ApiCall, scope: KickScope) -> Result<KickReply, AdminError> {
     let kick = KickUser { user: call.user };
-    let reply = if scope.all_sites {
+    let reply = if call.context.covers_peers(scope.all_sites) {
         kick.at_all_sites(&call.context).await?
     } else {
         kick.run(&call.context).await?

@@ -53,19 +53,7 @@ pub fn limits(config: &Config) -> Limits {
         reserve_percent: config.limits.volume_reserve_percent,
         hold: config.mail.hold.length,
         hold_expunged: config.mail.hold_expunged.length,
-        autoexpunge: config
-            .mail
-            .mailbox
-            .iter()
-            .filter(|mailbox| !mailbox.autoexpunge.length.is_zero())
-            .map(|mailbox| {
-                (
-                    MailboxName::new(&mailbox.name)
-                        .map_or_else(|_| mailbox.name.clone(), |name| name.to_string()),
-                    mailbox.autoexpunge.length,
-                )
-            })
-            .collect(),
+        autoexpunge: config.mail.autoexpunge(),
         purge_adopted: config.mail.purge_adopted,
         uidl_format: account::snapshot::uidl::UidlFormat::read(&config.quirks.pop3_uidl_format),
         thread_rule: crate::frontend::protocols::thread_rule(config),

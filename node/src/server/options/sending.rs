@@ -29,7 +29,7 @@ pub(crate) fn relay_options(config: &Config, keys: &KeyFiles) -> Result<RelayOpt
         let tls = ca.unwrap_or_else(Authorities::system).client(Check::IssuerAndName).with_no_client_auth();
         anyhow::Ok(TlsConnector::from(Arc::new(tls)))
     };
-    let encryption = match relay.tls {
+    let encryption = match relay.encryption() {
         RelayTls::None => Encryption::None,
         RelayTls::Starttls => Encryption::Starttls(connector()?),
         RelayTls::Implicit => Encryption::Implicit(connector()?),

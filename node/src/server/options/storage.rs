@@ -42,6 +42,8 @@ pub(crate) fn site_storage(config: &Config, keys: &KeyFiles, claim: Arc<SiteClai
         keep_deleted: config.mail.keep_deleted.length,
         prefers_objects: config.mail.format == config::MailFormat::Objects,
         retention: config.retention.0.clone(),
+        retention_aliases: Default::default(),
+        has_retention_aliases: Default::default(),
         holds: store::paths::holds(&config.mail.root),
     })
 }

@@ -115,12 +115,11 @@ pub(crate) struct NodeOutcome {
     pub(crate) needs_restart: Vec<String>,
 }
 
-/// Applies an earlier version as a new one. Without `version`, the one before the present.
-pub(crate) async fn roll_back(
+/// The settings of an earlier version, and the present version. Without `version`, the one before the present.
+pub(crate) async fn earlier(
     context: &AdminContext,
     version: Option<u64>,
-    terms: Terms,
-) -> Result<SettingsApplied, AdminError> {
+) -> Result<(SiteSettings, u64), AdminError> {
     let find = move |history: &History| {
         let Some(current) = history.current()? else { return Ok(None) };
         Ok(history.get(version.unwrap_or(current.version - 1))?.map(|earlier| (current.version, earlier)))
@@ -128,7 +127,7 @@ pub(crate) async fn roll_back(
     let (current, earlier) = with_history(context, find).await?.ok_or_else(|| {
         AdminError::new(ErrorKind::NotFound, "there is no such version: see `roost config history`")
     })?;
-    apply(context, earlier.settings, Terms { based_on: terms.based_on.or(Some(current)), ..terms }).await
+    Ok((earlier.settings, current))
 }
 
 pub(crate) async fn apply(

@@ -127,6 +127,7 @@ pub(crate) fn apply(running: &NodeContext, handed: &Copies) -> Result<Reloaded, 
         Loaded::of(running, &new, handed, taken.as_ref()).map_err(|error| vec![format!("{error:#}")])?;
     let needs_restart = changed(&loaded.live, &new);
     let applied = loaded.install(running);
+    running.replicator.set_autoexpunge(new.mail.autoexpunge());
 
     let mut status = running.settings.status.lock();
     status.needs_restart = needs_restart.clone();

@@ -7,14 +7,8 @@ fn check_config(node: &Node) -> CliOutput {
 }
 
 #[test]
-fn minutes_that_may_mean_months_are_reported_by_the_check_the_start_and_the_verdict() {
-    let node = Node::prepare().with_sections("[[retention]]\nkeep = \"6m\"\n").started();
-    let checked = check_config(&node);
-    assert_eq!(checked.code, 0);
-
-    for text in [checked.stdout + &checked.stderr, node.log(), node.roost(&["check"]).stdout] {
-        assert!(text.contains("keeps mail for 6 minutes"), "{text}");
-    }
+fn minutes_that_may_mean_months_get_a_warning_where_they_do_no_harm() {
+    let node = Node::start();
     assert!(node.roost(&["restore", ADA, "--at", "3M"]).stderr.contains("3 minutes"));
 }
 
@@ -30,7 +24,7 @@ fn undo_takes_the_time_that_activity_prints() {
     for time in ["2026-12-31T09:30Z", "2026-12-31 09:30 +0100", "1h30m", "2h ago", "yesterday"] {
         node.roost(&["undo", ADA, "--since", time, "--dry-run"]).ok();
     }
-    node.roost(&["undo", ADA, "--since", printed.expect(&activity)]).ok();
+    node.roost(&["undo", ADA, "--since", printed.expect(&activity), "--include-operator"]).ok();
     assert_eq!(node.inbox_subjects(ADA), ["one"]);
 }
 

@@ -118,7 +118,7 @@ fn a_check_names_an_extractor_that_cannot_run() {
 }
 
 #[test]
-fn an_outage_of_tika_fails_no_search_and_loses_no_text() {
+fn an_outage_of_tika_gives_no_wrong_answer_and_loses_no_text() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let entry = format!(
@@ -139,7 +139,12 @@ fn an_outage_of_tika_fails_no_search_and_loses_no_text() {
     let mut node = Node::prepare().with_sections(&entry).started();
     node.save(ADA, "INBOX", &attach("application/msword", b"minutes"));
     node.save(ADA, "INBOX", &attach("application/msword", b"damaged"));
-    assert_eq!([found(&node, "BODY minutes"), found(&node, "BODY attached")], ["", "1 2"]);
+    assert_eq!(found(&node, "BODY attached"), "1 2");
+    let mut client = Session::login(&Endpoint::Unix(node.path("run/imap")));
+    client.request("EXAMINE INBOX");
+    assert!(client.try_request("SEARCH BODY minutes").unwrap_err().contains("[UNAVAILABLE]"));
+    assert_ne!(node.roost(&["expunge", ADA, "mailbox", "INBOX", "not", "body", "minutes"]).code, 0);
+    assert_eq!(node.inbox_count(ADA), 2);
     assert!(node.log().contains("status 503"));
 
     // A restart ends the pause that follows a failure.
@@ -150,8 +155,8 @@ fn an_outage_of_tika_fails_no_search_and_loses_no_text() {
     assert_eq!([found(&node, "BODY minutes"), found(&node, "BODY damaged")], ["1", ""]);
 }
 
-/// A Tika server that hangs up on the file "crash", and fails on "flaky" while the flag is set. Returns its entry
-/// and the files that it has got.
+/// A Tika server that hangs up on the file "crash", runs out of memory on "huge", and fails on "flaky" while the
+/// flag is set. Returns its entry and the files that it has got.
 fn unsteady_tika(is_flaky: Arc<AtomicBool>) -> (String, Receiver<String>) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/tika", listener.local_addr().unwrap());
@@ -168,7 +173,11 @@ fn unsteady_tika(is_flaky: Arc<AtomicBool>) -> (String, Receiver<String>) {
             reader.take(length.unwrap_or(0)).read_to_string(&mut file).unwrap();
             let _ = report.send(file.clone());
 
-            let status = if file == "flaky" && is_flaky.load(Ordering::Relaxed) { 500 } else { 200 };
+            let status = match file.as_str() {
+                "flaky" if is_flaky.load(Ordering::Relaxed) => 500,
+                "huge" => 503,
+                _ => 200,
+            };
             if file != "crash" {
                 let _ = write!(
                     &stream,
@@ -199,6 +208,16 @@ fn a_file_that_fails_hides_no_other_and_is_tried_again() {
     is_flaky.store(false, Ordering::Relaxed);
     assert!(node.roost(&["index", "text", ADA]).ok().contains("has failed for 1 messages"));
     assert_eq!(found(&node, "BODY flaky"), "2");
+}
+
+#[test]
+fn a_file_that_exhausts_the_memory_of_tika_hides_no_other() {
+    let (entry, _files) = unsteady_tika(Arc::default());
+    let node = Node::prepare().with_sections(&entry).started();
+    for file in ["huge", "minutes"] {
+        node.save(ADA, "INBOX", &attach("application/msword", file.as_bytes()));
+    }
+    assert_eq!(found(&node, "BODY minutes"), "2");
 }
 
 #[test]

@@ -60,23 +60,24 @@ fn who_activity_and_kick_ask_all_sites_and_name_a_silent_one() {
     b.deliver("at-b");
     let mut sessions = [imap(&a, "secret"), imap(&b, "secret")];
 
-    let listed = a.roost(&format!("who {ADA} --all-sites --json")).json();
+    let listed = a.roost(&format!("who {ADA} --json")).json();
     let mut sites: Vec<_> =
         listed.as_array().unwrap().iter().map(|session| session["site"].to_string()).collect();
     sites.sort();
     assert_eq!(sites, ["\"a\"", "\"b\""]);
-    assert!(!a.roost(&format!("activity {ADA}")).ok().contains("at-b"));
-    let activity = a.roost(&format!("activity {ADA} --all-sites --matching at-b")).ok();
+    assert!(!a.roost(&format!("activity {ADA} --this-site")).ok().contains("at-b"));
+    let activity = a.roost(&format!("activity {ADA} --matching at-b")).ok();
     assert!(activity.contains("b/1") && activity.contains("delivery"), "{activity}");
 
-    assert_eq!(a.roost(&format!("kick {ADA} --all-sites --json")).json()["kicked"], 2);
+    assert_eq!(a.roost(&format!("kick {ADA} --json")).json()["kicked"], 2);
     for session in &mut sessions {
         eventually("the session ends", || session.command("NOOP").is_err().then_some(()));
     }
 
     b.kill();
     for command in ["who", "activity", "kick"] {
-        let gap = a.roost(&format!("{command} {ADA} --all-sites")).fails(75);
+        a.roost(&format!("{command} {ADA} --this-site")).ok();
+        let gap = a.roost(&format!("{command} {ADA}")).fails(75);
         assert!(gap.contains("site b did not answer"), "{gap}");
     }
 }

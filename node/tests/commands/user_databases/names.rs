@@ -244,7 +244,7 @@ fn shares_and_a_rename_reach_an_account_that_an_alias_opened_first() {
     }
 
     node.restart_adding(&format!("[[retention]]\nusers = ['{ADA}']\nkeep = '7y'"));
-    eventually("the warning", || node.log().contains("retention rule names an alias").then_some(()));
+    node.roost(&["account", "delete", INFO, "--yes"]).fails(77);
 
     node.roost(&["account", "rename", INFO, ADA]).ok();
     for name in [ADA, INFO] {

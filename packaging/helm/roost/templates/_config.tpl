@@ -77,6 +77,7 @@ replication:
     {{- end }}
   {{- end }}
 api:
+  tls: false
   tokens:
     - {name: chart, scope: admin, token: "file:/secrets/tokens/admin"}
     {{- range dig "api" "tokens" list .Values.config }}

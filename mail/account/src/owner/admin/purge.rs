@@ -21,10 +21,12 @@ use crate::owner::persist::sweep::{SweepExtent, hold_cutoff};
 const HOLD_SLOT_S: i64 = 60;
 const CLOCK_IN_DOUBT: &str = "autoexpunge waits, because this host's clock has jumped or is ahead of another site's. \
     Correct the clocks; if they are right, add --trust-clock";
+const PEER_OUT_OF_REACH: &str = "autoexpunge waits for a peer site, whose rules may keep the mail longer";
 
 impl Owner {
     pub(crate) fn purge(&mut self, now: Now) -> Result<Reply, Refused> {
         // An account that is opened only for the purge may be closed before its first tick.
+        self.timers.autoexpunge_unix_us = 0;
         while self.is_autoexpunge_due(self.expiry_time(now).0) {
             self.autoexpunge(now);
             self.commit_now(now)?;
@@ -57,11 +59,11 @@ impl Owner {
         if freed.octets == 0 && self.is_autoexpunge_due(now) {
             return Err(Refused::Unavailable(CLOCK_IN_DOUBT.to_owned()));
         }
+        let has_waited = self.timers.autoexpunge_unix_us > 0;
+        if freed.octets == 0 && has_waited && self.setup.sites.other_autoexpunge().is_none() {
+            return Err(Refused::Unavailable(PEER_OUT_OF_REACH.to_owned()));
+        }
         Ok(Reply::Purged(freed))
-    }
-
-    fn is_autoexpunge_due(&self, now: Now) -> bool {
-        self.next_autoexpunge().is_some_and(|due_us| due_us <= now.unix_us)
     }
 
     fn retained_octets(&self, now: Now) -> u64 {

@@ -24,7 +24,9 @@ impl Owner {
             Restore::ListHidden => Restored::Hidden(Box::new(self.list_hidden_mail(now))),
             Restore::ListDeletedMailboxes => Restored::DeletedMailboxes(self.list_deleted_mailboxes(now)),
             Restore::Undelete { mailbox, name } => Restored::Undeleted(self.undelete(now, mailbox, &name)?),
-            Restore::PlanUndo { since_ms } => Restored::UndoPlan(self.plan_undo(now, since_ms)?),
+            Restore::PlanUndo { since_ms, scope } => {
+                Restored::UndoPlan(self.plan_undo(now, since_ms, scope)?)
+            }
             Restore::Undo(step) => Restored::Undone(self.undo(now, &step)?),
             Restore::ListExpunged => Restored::Expunged(self.list_expunged(now, Vec::new())),
             Restore::DeletionObstacle => Restored::DeletionObstacle(self.deletion_obstacle(now)),

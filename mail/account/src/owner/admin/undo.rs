@@ -16,7 +16,7 @@ use model::{
 use store::format::maildir::HOLD;
 
 use crate::api::Refused;
-use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan};
+use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan, UndoScope};
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::ops::deleted_mailboxes::RetainedMessage;
 use crate::owner::recovery::inferred_removals::vanished_flag;
@@ -70,7 +70,12 @@ type Names = HashMap<MailboxId, MailboxName>;
 
 /// Planning.
 impl Owner {
-    pub(crate) fn plan_undo(&mut self, now: Now, since_ms: u64) -> Result<UndoPlan, Refused> {
+    pub(crate) fn plan_undo(
+        &mut self,
+        now: Now,
+        since_ms: u64,
+        scope: UndoScope,
+    ) -> Result<UndoPlan, Refused> {
         self.check_space()?;
         self.expire_retained(now);
 
@@ -81,8 +86,16 @@ impl Owner {
             self.skip_restored(&mut removed, &names);
             self.skip_moved(&mut removed, since_ms);
         }
+        let absent = removed.len();
+        if scope == UndoScope::Users {
+            let stamps = self.operator_expunges();
+            removed
+                .retain(|gone| !matches!(gone.removal, Removal::Expunged(stamp) if stamps.contains(&stamp)));
+        }
+
         let mut plan = UndoPlan {
-            present: (all - removed.len()) as u64,
+            present: (all - absent) as u64,
+            by_operator: (absent - removed.len()) as u64,
             released_until_ms: self.image.removals.released_until.filter(|until_ms| *until_ms >= since_ms),
             ..UndoPlan::default()
         };

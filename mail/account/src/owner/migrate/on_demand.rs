@@ -89,7 +89,9 @@ impl<'a> NeededMail<'a> {
 
     fn of_change(change: &'a Change) -> Self {
         match change {
-            Change::Append(append) | Change::Replace { append, .. } => Self::Named(Some(&append.mailbox)),
+            Change::Append(append) | Change::Discard(append) | Change::Replace { append, .. } => {
+                Self::Named(Some(&append.mailbox))
+            }
             Change::Copy { to, .. } | Change::Move { to, .. } => Self::Named(Some(to)),
             Change::Grant { mailbox, .. } => Self::Named(Some(mailbox)),
             Change::Annotate { mailbox, .. } => Self::Named(mailbox.as_ref()),

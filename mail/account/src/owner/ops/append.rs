@@ -28,6 +28,21 @@ impl Owner {
         self.add(now, mailbox, append)
     }
 
+    pub(crate) fn discard(&mut self, now: Now, append: Append) -> Result<Reply, Refused> {
+        if !self.keeps_mail() {
+            return Ok(Reply::Done);
+        }
+
+        let reply = self.append(now, Append { ignores_quota: true, ..append })?;
+        if let Reply::Appended { entries, .. } = &reply
+            && !entries.is_empty()
+        {
+            let stamp = self.stamp(now);
+            self.issue_expunge_exact(stamp, entries);
+        }
+        Ok(Reply::Done)
+    }
+
     /// Replaces a message. The limits are checked as if the old one were already removed (RFC 8508 §3.4).
     pub(crate) fn replace(
         &mut self,

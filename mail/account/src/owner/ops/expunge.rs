@@ -20,6 +20,7 @@ impl Owner {
         };
         let by_mail_program = matches!(which, Expunge::Deleted | Expunge::DeletedAmong(_));
         let by_pop3 = matches!(which, Expunge::These(_));
+        let by_operator = matches!(which, Expunge::ByOperator(_));
 
         let mut gone: Vec<(Option<Uid>, EntryId)> = match which {
             Expunge::Deleted => {
@@ -32,7 +33,7 @@ impl Owner {
             Expunge::DeletedAmong(uids) => {
                 of(self.messages(numbered, &uids)?.into_iter().filter(is_deleted).collect())
             }
-            Expunge::Exactly(uids) => of(self.messages(numbered, &uids)?),
+            Expunge::Exactly(uids) | Expunge::ByOperator(uids) => of(self.messages(numbered, &uids)?),
             Expunge::These(entries) => {
                 let here = |entry| {
                     let placement = self.image.state.place_of(entry)?;
@@ -54,6 +55,9 @@ impl Owner {
                 self.count_removals(stamp, entries.len());
             }
             self.issue_expunge(stamp, &entries);
+            if by_operator {
+                self.note_operator_expunge(stamp);
+            }
             if by_mail_program {
                 self.note_removals(now, numbered.mailbox, entries.len() as u64);
             }

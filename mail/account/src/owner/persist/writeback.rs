@@ -46,6 +46,8 @@ pub(crate) struct Timers {
     /// No tick is scheduled for a checkpoint before this time.
     checkpoint_unix_us: u64,
     pub(crate) let_go_unix_us: u64,
+    /// `autoexpunge` waits for another site until this time.
+    pub(crate) autoexpunge_unix_us: u64,
     /// When to start fetching pages from other nodes' packs.
     pub(crate) fetch_unix_us: Option<u64>,
     pub(crate) pack_requested: bool,

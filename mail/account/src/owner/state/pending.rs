@@ -61,6 +61,7 @@ pub(crate) struct LateUid {
 /// The replacement of a message's UID.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Renumbering {
+    pub(crate) entry: EntryId,
     pub(crate) mailbox: MailboxId,
     pub(crate) old: QualifiedUid,
     pub(crate) new: QualifiedUid,

@@ -59,7 +59,12 @@ impl AccountImage {
             let is_replaced =
                 |mailbox, old| old < *new && self.state.mailbox_of_tag(*entry, *tag) == Some(mailbox);
             let replaced = self.state.uids_of(*entry).filter(|(mailbox, old)| is_replaced(*mailbox, *old));
-            renumbered.extend(replaced.map(|(mailbox, old)| Renumbering { mailbox, old, new: *new }));
+            renumbered.extend(replaced.map(|(mailbox, old)| Renumbering {
+                entry: *entry,
+                mailbox,
+                old,
+                new: *new,
+            }));
         }
         renumbered
     }

@@ -26,7 +26,8 @@ enum Undone {
 }
 
 fn undo_with(since_ms: u64, mut run: impl FnMut(Maintenance) -> Reply) -> Undone {
-    let reply = run(Maintenance::Restore(Restore::PlanUndo { since_ms }));
+    let reply =
+        run(Maintenance::Restore(Restore::PlanUndo { since_ms, scope: crate::api::undo::UndoScope::Users }));
     let Reply::Restored(Restored::UndoPlan(plan)) = reply else { panic!("{reply:?}") };
 
     let mut restored = 0;

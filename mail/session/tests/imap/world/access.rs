@@ -74,7 +74,7 @@ impl World {
         let uids = match which {
             Expunge::Deleted => deleted,
             Expunge::DeletedAmong(among) => deleted.into_iter().filter(|uid| among.contains(uid)).collect(),
-            Expunge::Exactly(uids) => uids,
+            Expunge::Exactly(uids) | Expunge::ByOperator(uids) => uids,
             Expunge::These(entries) => panic!("IMAP knows messages by UIDs, not as {entries:?}"),
         };
         mailbox.expunge(tick, &uids);

@@ -120,7 +120,7 @@ pub(crate) fn options() -> Options {
         line_bytes_max: 64 << 10,
         literal_bytes_max: 64 << 10,
         login_failures_max: 10,
-        allows_anyone: true,
+        anyone: session::imap::AnyoneReach::OwnDomain,
         site: None,
         names: MailboxNaming::default(),
         sharing: None,
@@ -625,7 +625,7 @@ impl World {
             Change::Annotate { mailbox, changes } => self.annotate(mailbox, changes),
             Change::Grant { mailbox, grants } => self.grant(mailbox, grants),
             Change::PrivateSeen { .. } => panic!("the guests of this world share \\Seen"),
-            Change::EditScript(_) | Change::RecordSieveHistory(_) => Ok(Reply::Done),
+            Change::EditScript(_) | Change::Discard(_) | Change::RecordSieveHistory(_) => Ok(Reply::Done),
         }
     }
 

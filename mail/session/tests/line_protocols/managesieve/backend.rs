@@ -84,9 +84,10 @@ impl Backend for ScriptStore {
         let reply = match request {
             BackendRequest::Auth(request) => BackendReply::Auth(self.authenticate(request)),
             BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
-            BackendRequest::CheckScript(text) => {
-                BackendReply::Checked(session::managesieve::check(&text, &[]))
-            }
+            BackendRequest::CheckScript(text) => BackendReply::Checked(session::managesieve::check(
+                &text,
+                &sieve::UploadRules { granted: [].into(), can_send: true },
+            )),
             other => panic!("ManageSieve does not ask {other:?}"),
         };
         vec![(ticket, reply)]

@@ -140,6 +140,7 @@ impl Account {
             Agreement::Reached => self.rollback_check.has_arrived.store(true, Ordering::Release),
             Agreement::Incomplete if if_arriving == IfArriving::Refuse => return Err(AccountError::Arriving),
             Agreement::Unanswered if is_arriving => return Err(AccountError::Arriving),
+            Agreement::Skipped if is_arriving && self.lacks_refill() => return Err(AccountError::Arriving),
             Agreement::Incomplete | Agreement::Unanswered | Agreement::Skipped => {}
         }
         if !known.needs_agreement() {
@@ -159,6 +160,16 @@ impl Account {
         replicator.agree(&self.replica(), &status.version, until).await;
         known.end_agreement();
         Ok(())
+    }
+
+    /// Whether the account is empty or partial at a site that is being refilled, and a peer that may have it is down.
+    fn lacks_refill(&self) -> bool {
+        let is_whole = |snapshot: Arc<account::Snapshot>| {
+            snapshot.shown.is_some()
+                && snapshot.by_name(&MailboxName::inbox()).is_some_and(|inbox| inbox.view.is_some())
+        };
+        self.shared.replicator.refill_awaits_link(&self.names())
+            && (self.awaits_first_copy() || !self.snapshot().is_some_and(is_whole))
     }
 
     /// Whether the check is over, so that all that remains of it is which sites have confirmed it.

@@ -1,11 +1,13 @@
 //! Applies the site's storage and retention settings to one account.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use model::user_pattern::AccountNames;
 use nfs_compat::{Fs, Result};
+use parking_lot::RwLock;
 use store::format::maildir::NameEscape;
 use store::paths::StorageOptions;
 use store::prepared::PreparedFile;
@@ -27,13 +29,24 @@ pub struct SiteStorage {
     pub attribute_file: Option<config::UserPath>,
     pub name_escape: NameEscape,
     pub retention: Vec<config::Retention>,
+    /// The aliases that these rules name, each with the user to whom it has led.
+    pub retention_aliases: RwLock<BTreeSet<(String, String)>>,
+    /// Set once the aliases have been looked up.
+    pub has_retention_aliases: tokio::sync::OnceCell<()>,
     /// Has a file for each legal hold, so that holds can be listed without opening all accounts. The journal decides.
     pub holds: PathBuf,
 }
 
 impl SiteStorage {
     pub fn retention_of(&self, names: &AccountNames) -> Duration {
-        config::Retention::longest(&self.retention, names)
+        let mut with_aliases = names.clone();
+        for (alias, _) in self.retention_aliases.read().iter().filter(|(_, user)| names.contains(user)) {
+            with_aliases.add(alias);
+        }
+
+        // An exclusion that names only the alias does not take the account out of a rule.
+        let longest = |names| config::Retention::longest(&self.retention, names);
+        longest(names).max(longest(&with_aliases))
     }
 }
 

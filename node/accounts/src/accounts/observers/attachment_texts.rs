@@ -27,8 +27,6 @@ use crate::time;
 const ATTACHMENTS_MAX: usize = 64;
 /// No further attachment of a message is read once it has this much text.
 const TEXT_BYTES_MAX: usize = 8 << 20;
-/// The Raft log is on the same disk.
-const FREE_BYTES_MIN: u64 = 512 << 20;
 /// A file starts with a checksum, because it is not synced.
 const CHECKSUM_BYTES: usize = 32;
 /// The byte after the checksum says whether the text is that of all attachments.
@@ -136,7 +134,8 @@ impl AttachmentCache {
         if !self.fs.exists(&self.directory)? {
             self.fs.create_dir(&self.directory)?;
         }
-        if self.fs.space(&self.directory)?.available_bytes < FREE_BYTES_MIN {
+        let space = self.fs.space(&self.directory)?;
+        if space.available_bytes < space.reserved_from_caches() {
             return Ok(());
         }
 
@@ -169,7 +168,7 @@ impl AttachmentCache {
                     continue;
                 }
                 Extracted::Down(_) => {
-                    all.coverage = Coverage::ExtractorFailed;
+                    all.coverage = Coverage::ExtractorDown;
                     continue;
                 }
                 Extracted::Failed(why) => why,
@@ -265,10 +264,11 @@ impl AttachmentTexts for AttachmentCache {
         }
 
         let Extracts { all, has_failure } = self.extract(message, parts, read)?;
+        if all.coverage == Coverage::ExtractorDown {
+            return Ok(all);
+        }
         if has_failure {
             self.note_failure(message);
-        } else if all.coverage != Coverage::Complete {
-            return Ok(all);
         }
         if let Err(error) = self.store(message, &all) {
             tracing::warn!(%error, "cannot cache the text of an attachment");

@@ -22,6 +22,7 @@ impl PendingRemoval {
             Change::Rename { from, to } => (ActivityKind::MailboxRenamed, Some(from.to_string()), Some(to)),
             Change::Delete { name } => (ActivityKind::MailboxDeleted, Some(name.to_string()), None),
             Change::Append(_)
+            | Change::Discard(_)
             | Change::Replace { .. }
             | Change::Copy { .. }
             | Change::EditFlags(_)

@@ -296,9 +296,9 @@ impl Backend {
             BackendRequest::Delivery(request) => self.submit_delivery(ticket, request),
             BackendRequest::CheckScript(text) => {
                 let share = self.share();
-                let extensions = self.services.filter.user_extensions();
+                let rules = self.services.filter.upload_rules();
                 Some(Box::pin(async move {
-                    let checked = check_script(share.as_deref(), text, extensions).await;
+                    let checked = check_script(share.as_deref(), text, rules).await;
                     (ticket, BackendStep::Answer(BackendReply::Checked(checked)))
                 }))
             }
@@ -651,11 +651,11 @@ impl Backend {
 pub(crate) async fn check_script(
     share: Option<&SessionShare>,
     text: Arc<[u8]>,
-    extensions: Arc<[String]>,
+    rules: sieve::UploadRules,
 ) -> Result<(), String> {
     let turn = OptionFuture::from(share.map(SessionShare::compiler_turn)).await;
     // CPU-bound, with no volume I/O.
-    let check = move || (session::managesieve::check(&text, &extensions), turn).0;
+    let check = move || (session::managesieve::check(&text, &rules), turn).0;
     tokio::task::spawn_blocking(check).await.unwrap_or_else(|error| Err(error.to_string()))
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use auth::{LoginContext, LoginOutcome, LoginVerdict, UserRecord};
 use model::AccountId;
 use model::user::account_id;
+use replication::recipients::RecipientAtPeers;
 use rpc::relay::{Login, RelayOpen};
 use session::export::SessionExport;
 use session::{LoginFailed, RecipientRefused};
@@ -50,11 +51,29 @@ impl Services {
 
         let unavailable = |error: auth::Unavailable| RecipientRefused::Unavailable(error.to_string());
         let bare = without_detail(address, &self.recipient_delimiter);
-        self.auth
-            .recipient(address, bare.as_deref(), service)
-            .await
-            .map_err(unavailable)?
-            .ok_or(RecipientRefused::UnknownUser)
+        match self.auth.recipient(address, bare.as_deref(), service).await.map_err(unavailable)? {
+            Some(record) => Ok(record),
+            None => Err(self.refusal_of_unknown(address, bare.as_deref()).await),
+        }
+    }
+
+    /// Mail bounces only if no peer site knows the user either. Without a peer's answer, the catalog decides.
+    async fn refusal_of_unknown(&self, address: &str, bare: Option<&str>) -> RecipientRefused {
+        let replicator = self.registry.replicator();
+        let has_replicated_account = |name: &str| {
+            let table = self.directory.catalog.read();
+            let entry = self.auth.name(name).map(|name| table.named(&name));
+            entry.is_some_and(|entry| entry.record.exists() && replicator.replicates(&table.names_of(&entry)))
+        };
+
+        let why = match replicator.find_recipient(address, bare).await {
+            RecipientAtPeers::Known => "only the user database of another site has this user",
+            RecipientAtPeers::Unanswered if [address].into_iter().chain(bare).any(has_replicated_account) => {
+                "the user database lacks this user, and another site that may have it does not answer"
+            }
+            RecipientAtPeers::Unanswered | RecipientAtPeers::Unknown => return RecipientRefused::UnknownUser,
+        };
+        RecipientRefused::Unavailable(why.to_owned())
     }
 
     /// Precedes the check of credentials, so that this node knows what the peer sites have deleted and renamed.

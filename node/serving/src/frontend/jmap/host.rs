@@ -265,7 +265,7 @@ impl jmap::Host for OpenAccount {
     }
 
     async fn check_script(&self, text: Arc<[u8]>) -> Result<(), String> {
-        check_script(Some(&self.share), text, self.service.services.filter.user_extensions()).await
+        check_script(Some(&self.share), text, self.service.services.filter.upload_rules()).await
     }
 
     fn check_push(&self, url: &str, keys: Option<&PushKeys>) -> jmap::Result<()> {

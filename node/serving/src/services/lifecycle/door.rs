@@ -145,6 +145,7 @@ impl Lifecycle {
     ) -> BoxFuture<'a, Result<Arc<Account>, AccountError>> {
         Box::pin(async move {
             self.wait_for_search(account_id(&user.account)).await?;
+            self.await_retention_aliases().await;
             let settled =
                 self.settle_for(user).await.map_err(|why| AccountError::Unsettled(why.to_string()))?;
             self.directory.check_name(user.user.as_str(), &user.account)?;

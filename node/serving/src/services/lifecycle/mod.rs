@@ -143,7 +143,7 @@ impl Lifecycle {
         jobs.start(walk::Walk::new(self.clone(), locking.clone()));
         jobs.start(MaintainCatalog { lifecycle: self.clone(), locking: locking.clone() });
         jobs.start(FollowCatalog(self.clone()));
-        jobs.start(retention_names::CheckRetentionNames(self.clone()));
+        jobs.start(retention_names::FindRetentionAliases(self.clone()));
         jobs.start(transfer::ImportTransfers::new(self.clone()));
         jobs.start(leftovers::WatchLeftovers::new(self.clone()));
     }

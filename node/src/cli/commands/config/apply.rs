@@ -1,4 +1,4 @@
-//! `roost config apply` and `roost config rollback` change the settings of the whole site.
+//! `roost config apply` and `roost config rollback` change the settings of all sites.
 
 use std::path::{Path, PathBuf};
 
@@ -14,17 +14,19 @@ use crate::cli::{Globals, prompt};
 use crate::context::settings::set_keys;
 use crate::roster::Roster;
 use crate::server::load_config;
-use crate::server::reconfigure::all_sites::{self, AppliedAtAllSites};
+use crate::server::reconfigure::all_sites::{self, AppliedAtAllSites, IfLeftOut};
 use crate::server::reconfigure::apply_settings::{self, CheckSettings, SettingsApplied, TakeSettings, Terms};
 use crate::settings::node_file::NodeFile;
 use crate::settings::scripts::{self, NamedScript, Script, Scripts};
 use crate::settings::{SiteSettings, keys};
 use crate::volume::io_pool::{IoClass, Whose};
 
-/// Give all nodes of the site the settings in a file, with the scripts that they name
+/// Give all nodes the settings in a file, with the scripts that they name
 ///
 /// Shows the difference, and has every running node check the settings. If one refuses, the command exits with 78 and
 /// nothing changes. A node that is down takes them before it serves. Start from `roost config export`.
+///
+/// The peer sites get the shared keys. If one does not answer, the others change, and the command exits with 75.
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     /// The site's settings, as TOML
@@ -32,9 +34,6 @@ pub(crate) struct ApplyArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     consent: Consent,
-    /// Give the peer sites the same keys, except those that belong to one site
-    #[arg(long)]
-    all_sites: bool,
 
     /// The file and its scripts, as the client has read them.
     #[arg(long, hide = true, conflicts_with_all = ["file", "check", "take"])]
@@ -66,6 +65,12 @@ struct Consent {
     /// Do not ask for a confirmation
     #[arg(long)]
     yes: bool,
+    /// Leave the peer sites as they are
+    #[arg(long)]
+    this_site: bool,
+    /// Change nothing unless all sites take the settings
+    #[arg(long, conflicts_with = "this_site")]
+    all_sites: bool,
     #[arg(long, hide = true)]
     based_on: Option<u64>,
 }
@@ -91,7 +96,9 @@ impl Consent {
         let socket = client::socket(globals)?;
         let send = |options: &[&str]| {
             let json = globals.json.then_some(&"--json");
-            let words = json.into_iter().chain(command).chain(options).map(|word| (*word).to_owned());
+            let sites = self.this_site.then_some(&"--this-site").or(self.all_sites.then_some(&"--all-sites"));
+            let words =
+                json.into_iter().chain(command).chain(sites).chain(options).map(|word| (*word).to_owned());
             client::send(&socket, words.collect(), CommandInput::Empty, &mut std::io::stdout())
         };
 
@@ -120,9 +127,7 @@ pub(crate) fn send(args: &ApplyArgs, globals: &Globals) -> Result<Exit, AdminErr
         AdminError::new(ErrorKind::Config, format!("{}\nnothing has changed", errors.join("\n")))
     })?;
     let settings = format!("--settings={}", json!(settings));
-    let command: Vec<&str> =
-        ["config", "apply", &settings].into_iter().chain(args.all_sites.then_some("--all-sites")).collect();
-    args.consent.send(&command, globals)
+    args.consent.send(&["config", "apply", &settings], globals)
 }
 
 pub(crate) fn send_rollback(args: &RollbackArgs, globals: &Globals) -> Result<Exit, AdminError> {
@@ -170,18 +175,44 @@ pub(super) async fn run(context: &Context, args: ApplyArgs) -> Result<Exit, Admi
     let settings =
         args.settings.ok_or_else(|| AdminError::usage("this command does not run inside a node"))?;
     let settings = apply_settings::decode(&settings)?;
-    let (text, reply) = if args.all_sites {
-        let applied = all_sites::apply(context, settings, args.consent.terms()).await?;
-        (all_sites_text(&applied, &context.running.config.cluster.site, &args.consent), json!(applied))
-    } else {
-        let applied = apply_settings::apply(context, settings, args.consent.terms()).await?;
-        (text(&applied, &args.consent), json!(applied))
-    };
-
+    let outcome = apply(context, settings, args.consent.terms(), &args.consent).await?;
     if !args.consent.dry_run {
         forget_former_keys(context).await?;
     }
-    context.respond(text, reply).await
+    outcome.report(context).await
+}
+
+struct Outcome {
+    text: String,
+    reply: serde_json::Value,
+    exit: Exit,
+}
+
+impl Outcome {
+    async fn report(self, context: &Context) -> Result<Exit, AdminError> {
+        Ok(context.respond(self.text, self.reply).await?.and(self.exit))
+    }
+}
+
+async fn apply(
+    context: &Context,
+    settings: SiteSettings,
+    terms: Terms,
+    consent: &Consent,
+) -> Result<Outcome, AdminError> {
+    if !context.covers_peers((consent.this_site || consent.all_sites).then_some(consent.all_sites)) {
+        let applied = apply_settings::apply(context, settings, terms).await?;
+        return Ok(Outcome { text: text(&applied, consent), reply: json!(applied), exit: Exit::Ok });
+    }
+
+    let if_left_out = if consent.all_sites { IfLeftOut::ChangeNothing } else { IfLeftOut::ChangeOthers };
+    let applied = all_sites::apply(context, settings, terms, if_left_out).await?;
+    Ok(Outcome {
+        text: all_sites_text(&applied, &context.running.config.cluster.site, consent),
+        reply: json!(applied),
+        // A dry run must lead to the question.
+        exit: if terms.dry_run { Exit::Ok } else { Exit::of_answers(&applied.unreachable_sites) },
+    })
 }
 
 /// The operator has decided which of the keys that a reset has lost the site gets back.
@@ -207,8 +238,9 @@ async fn forget_former_keys(context: &Context) -> Result<(), AdminError> {
 }
 
 pub(super) async fn run_rollback(context: &Context, args: &RollbackArgs) -> Result<Exit, AdminError> {
-    let applied = apply_settings::roll_back(context, args.to, args.consent.terms()).await?;
-    context.respond(text(&applied, &args.consent), json!(applied)).await
+    let (settings, present) = apply_settings::earlier(context, args.to).await?;
+    let terms = Terms { based_on: args.consent.based_on.or(Some(present)), ..args.consent.terms() };
+    apply(context, settings, terms, &args.consent).await?.report(context).await
 }
 
 fn all_sites_text(applied: &AppliedAtAllSites, own_site: &str, consent: &Consent) -> String {

@@ -5,12 +5,14 @@ mod first_stores;
 pub(crate) mod reload;
 mod versions;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use auth::passdb::SecretText;
 use clap::{Args, Subcommand};
 use config::Config;
 use config_import::{Finding, Impact, Imported};
 use nix::unistd::geteuid;
+use rustix::fs::{FileType, Mode};
 use serde_json::{Value, json};
 
 use crate::accounts::homes::owners;
@@ -98,6 +100,7 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminErr
     let file = args.file.clone().unwrap_or_else(|| globals.config_file());
     let read = if args.syntax_only { NodeFile::read(&file) } else { follow_settings::read_file(&file) };
     let loaded = read.and_then(|file| Ok((file.load()?, file)));
+    let new_defaults = loaded.as_ref().map(|(config, file)| file.new_defaults(config)).unwrap_or_default();
     let PreflightReport { errors, warnings, users, locked_out, weak_hashes } = match loaded {
         Ok((config, file)) if args.syntax_only => preflight::examine_text(&file, &config),
         Ok((config, file)) => preflight::examine(&file, &config),
@@ -108,6 +111,7 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminErr
     if globals.json {
         let value = json!({
             "ok": ok, "mistakes": errors, "warnings": warnings, "users": users, "locked_out": locked_out, "weak_hashes": weak_hashes,
+            "new_defaults": new_defaults,
         });
         print_line(format_args!("{value:#}"));
     } else {
@@ -116,6 +120,9 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminErr
         }
         for warning in &warnings {
             eprint_line(format_args!("warning: {warning}"));
+        }
+        for note in &new_defaults {
+            eprint_line(format_args!("note: {note}"));
         }
         if ok {
             print_line(format_args!("{}: ok", file.display()));
@@ -179,6 +186,22 @@ fn try_as_node(imported: &mut Imported) -> Result<(), AdminError> {
     Ok(())
 }
 
+/// The output can have the secrets of the input, so a file that gets it is no more readable than that.
+fn hide_output_from_others(imported: &Imported, source: &Path) -> std::io::Result<()> {
+    let output = std::io::stdout();
+    let stat = rustix::fs::fstat(&output)?;
+    let has_secret =
+        |config: Config| config.secrets().iter().any(|(_, secret)| matches!(secret, SecretText::Inline(_)));
+    let is_private = config::parse(&imported.toml, source).map_or(true, has_secret)
+        || rustix::fs::stat(source)
+            .is_ok_and(|source| !Mode::from_raw_mode(source.st_mode).contains(Mode::ROTH));
+
+    if is_private && FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile {
+        rustix::fs::fchmod(&output, Mode::from_raw_mode(stat.st_mode) & Mode::RWXU)?;
+    }
+    Ok(())
+}
+
 pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, AdminError> {
     let options = config_import::ImportOptions {
         state_dir: args.state_dir.clone(),
@@ -189,6 +212,7 @@ pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, AdminError> 
     };
     let imported = config_import::import(&args.file, &options);
     let mut imported = imported.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
+    hide_output_from_others(&imported, &args.file)?;
     try_as_node(&mut imported)?;
 
     let Imported { toml, findings } = imported;

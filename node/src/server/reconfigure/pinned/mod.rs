@@ -74,7 +74,7 @@ fn the_digests_that_nodes_compare_are_as_pinned() {
     for (between, digests) in [
         ("nodes", for_nodes(&config, &file)),
         ("nodes", contents::of_secrets(&config, &KeyFiles::default())),
-        ("sites", for_site(&config, &config.replication.site[0])),
+        ("sites", for_site(&config, &file, &config.replication.site[0])),
     ] {
         found.extend(digests.iter().map(|(name, digest)| format!("{digest} between {between}: {name}")));
     }

@@ -89,7 +89,7 @@ impl Sample {
     fn scope(&self) -> &'static str {
         let between_sites = |table| {
             let config = parsed(table);
-            for_site(&config, &config.replication.site.first().cloned().unwrap_or_default())
+            for_site(&config, Path::new(""), &config.replication.site.first().cloned().unwrap_or_default())
         };
 
         match (keys::is_own(&self.key), keys::must_agree(&self.key)) {

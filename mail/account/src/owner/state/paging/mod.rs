@@ -48,8 +48,6 @@ pub(crate) const IDLE_US: u64 = 30_000_000;
 const CHANGED_PAGES_MAX: usize = 256;
 /// An upper estimate of one message's size in the page file.
 const MESSAGE_BYTES: u64 = 512;
-/// Disk space left free for the node's other state.
-const DISK_RESERVE_BYTES: u64 = 256 << 20;
 /// Pages are not checked beyond their checksums, so each release reads only its own.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
@@ -74,7 +72,7 @@ impl PagingOptions {
 
     fn has_space_for(&self, bytes: u64) -> bool {
         let space = self.path.parent().and_then(|directory| self.fs.space(directory).ok());
-        space.is_some_and(|space| space.available_bytes >= bytes.saturating_add(DISK_RESERVE_BYTES))
+        space.is_some_and(|space| space.available_bytes >= bytes.saturating_add(space.reserved_from_caches()))
     }
 }
 

@@ -123,9 +123,12 @@ backup list ADA
 backup check
 backup prune
 backup extract ADA --to DIRECTORY/extracted
+mailbox create ADA Undone
 expunge ADA mailbox Projects all
+mailbox delete ADA Undone
 undo ADA --since 1h --dry-run
 undo ADA --since 1h
+undo ADA --since 1h --include-operator
 restore ADA --dry-run
 restore ADA --mailbox Projects --into Restored
 restore -A

@@ -77,10 +77,12 @@ async fn take_bucket(context: &AdminContext, site: &Arc<SiteBucket>) -> Result<u
     let mut removed = 0;
     for (done, entry) in (1..).zip(&deleted) {
         let bucket = site.of_account(entry.record.id());
-        let generation = entry.applied;
+        let directory = Arc::clone(&services.directory);
+        let entry = entry.clone();
         let remove = move || {
+            let kept = directory.kept_objects(&entry)?;
             let mut names: Vec<String> = bucket.list()?.into_iter().map(|(name, _)| name).collect();
-            names.retain(|name| is_deleted_object(name, generation));
+            names.retain(|name| is_deleted_object(name, entry.applied) && !kept.contains(name));
             bucket.delete(&names).map(|()| names.len() as u64)
         };
         removed += services

@@ -81,7 +81,7 @@ impl NodeFile {
 
     /// The notes on new defaults, until this release has served the node. `config` is the node's.
     pub fn new_defaults(&self, config: &Config) -> Vec<String> {
-        if seal::inspect(&config.node.state_dir).is_ok_and(|found| found != Seal::Missing) {
+        if seal::inspect(&config.node.state_dir.join("raft")).is_ok_and(|found| found != Seal::Missing) {
             return Vec::new();
         }
 

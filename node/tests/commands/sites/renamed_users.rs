@@ -153,3 +153,20 @@ fn a_peer_merges_the_early_account_of_a_new_name_only_once_its_own_users_have_ch
         await_count(site, LOVELACE, 2);
     }
 }
+
+#[test]
+fn a_standby_merges_the_account_that_an_early_login_has_made_for_a_name_outside_the_pattern() {
+    let shared = "users = ['*@example.org']\n";
+    let Pair { a, b, _pki } = pair([("", shared), ("standby = true\nstandby_imap = true\n", shared)]);
+    set_users([&a, &b], &[ADA]);
+    deliver(&a, ADA, "first");
+    await_count(&b, ADA, 1);
+
+    set_users([&a, &b], &[LOVELACE]);
+    b.connect("imap").command(&format!("a LOGIN {LOVELACE} secret"), "a OK");
+    a.roost(&["account", "rename", ADA, LOVELACE]).ok();
+
+    await_count(&b, LOVELACE, 1);
+    b.roost(&["account", "relocate", "-A"]).ok();
+    assert_eq!(b.roost(&["account", "list", "--json"]).json().as_array().unwrap().len(), 1);
+}

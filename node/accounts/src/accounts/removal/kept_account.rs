@@ -57,6 +57,18 @@ impl AccountDirectory {
         kept.retain(|remains| remains.kind == RemainsKind::Account);
         Ok(kept)
     }
+
+    /// The names of the objects that belong to the kept accounts of earlier generations. Blocking.
+    pub fn kept_objects(&self, entry: &catalog::Entry) -> Result<HashSet<String>> {
+        let mut kept = HashSet::new();
+        for remains in self.kept_accounts(&entry.record)? {
+            // A deletion that is repeated after a crash must find its own objects again.
+            if remains.account.is_some_and(|account| account.generation < entry.applied) {
+                kept.extend(remains.description(&*self.fs)?.into_iter().flat_map(|kept| kept.objects));
+            }
+        }
+        Ok(kept)
+    }
 }
 
 impl AccountFiles<'_> {
@@ -100,15 +112,7 @@ impl Bucket for WithoutKeptObjects {
 
     fn list(&self) -> Result<Vec<(String, u64)>> {
         let entry = self.directory.catalog.read().entry(&self.key);
-        let mut kept = HashSet::new();
-        for remains in self.directory.kept_accounts(&entry.record)? {
-            // A deletion that is repeated after a crash must find its own objects again.
-            if remains.account.is_some_and(|account| account.generation < entry.applied) {
-                kept.extend(
-                    remains.description(&*self.directory.fs)?.into_iter().flat_map(|kept| kept.objects),
-                );
-            }
-        }
+        let kept = self.directory.kept_objects(&entry)?;
 
         let mut objects = self.bucket.list()?;
         objects.retain(|(name, _)| !kept.contains(name));

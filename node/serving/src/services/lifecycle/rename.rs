@@ -153,7 +153,13 @@ impl Lifecycle {
         also: Option<Entry>,
     ) -> Result<(), AccountAdminError> {
         let mut record = self.directory.catalog.read().entry(&from.key).record;
-        if !record.exists() || record.current() != *from || self.standby.reason().is_some() {
+        if !record.exists() || record.current() != *from {
+            return Ok(());
+        }
+
+        // A standby leaves it to an active site, which only knows the replicated accounts.
+        let names = self.directory.names_of(&from.key, from.generation, record.name().as_str());
+        if self.standby.reason().is_some() && self.registry.replicator().replicates(&names) {
             return Ok(());
         }
 

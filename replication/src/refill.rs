@@ -52,9 +52,13 @@ impl Replicator {
         self.is_refilling.load(Ordering::Acquire)
     }
 
-    /// Whether a peer that may have this account is down during the refill.
+    /// Whether, during the refill, there are peers that may have this account, and all of them are down.
     pub fn refill_awaits_link(&self, names: &AccountNames) -> bool {
-        self.is_refilling() && self.peers.iter().any(|peer| peer.policy.accepts(names) && !*peer.up.borrow())
+        let may_have = |peer: &&Arc<PeerSite>| {
+            peer.policy.accepts(names) && peer.has_addresses() && !peer.is_refilling.load(Ordering::Relaxed)
+        };
+        let sources = || self.peers.iter().filter(may_have);
+        self.is_refilling() && sources().next().is_some() && sources().all(|peer| !*peer.up.borrow())
     }
 
     /// When this node started, if it is refilling a site that has served before.
@@ -65,6 +69,7 @@ impl Replicator {
 
     pub(crate) fn note_refill_state(&self, peer: &PeerSite, theirs: &SiteHeartbeat) {
         self.was_reset.fetch_or(theirs.knows_receiver && self.is_refilling(), Ordering::Relaxed);
+        peer.is_refilling.store(theirs.is_refilling, Ordering::Relaxed);
         if !theirs.is_refilling {
             peer.is_known.send_if_modified(|is_known| !std::mem::replace(is_known, true));
         }

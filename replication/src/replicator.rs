@@ -146,6 +146,8 @@ pub struct PeerSite {
     /// space.
     pub(crate) full_ms: AtomicU64,
     pub(crate) up: watch::Sender<bool>,
+    /// True if the peer's last heartbeat said that it began empty and is not complete yet.
+    pub(crate) is_refilling: AtomicBool,
     /// True if the catch-up scan has left out accounts because the peer was down.
     pub(crate) is_unscanned: AtomicBool,
     pub(crate) unsettled: Mutex<Option<crate::evidence::UnsettledAccounts>>,
@@ -287,6 +289,7 @@ impl Replicator {
             clock: PeerClock::default(),
             full_ms: AtomicU64::new(0),
             up: watch::Sender::new(false),
+            is_refilling: AtomicBool::new(false),
             was_called: AtomicBool::new(false),
             is_unscanned: AtomicBool::new(false),
             unsettled: Mutex::default(),
@@ -642,6 +645,11 @@ impl PeerSite {
     }
 
     /// The present connection stays until it fails.
+    /// False for a site that only has a policy here, and has not joined yet.
+    pub(crate) fn has_addresses(&self) -> bool {
+        !self.addresses.lock().is_empty()
+    }
+
     fn set_addresses(&self, addresses: &[String]) {
         if std::mem::replace(&mut *self.addresses.lock(), addresses.to_vec()) == addresses {
             return;

@@ -155,7 +155,7 @@ mod tests {
         for (typed, expected) in [
             ("2 days", Some("172800s")),
             ("0", Some("0s")),
-            ("6M", Some("6m")),
+            ("6M", Some("6min")),
             ("6 months", None),
             ("30", None),
         ] {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::check::{check_duration, check_memory};
 use crate::file::Reader;
 use crate::key::OnRole::{Ignored, Used};
-use crate::key::Scope;
+use crate::key::{Copied, Scope};
 use crate::section::section;
 use crate::value::Size;
 
@@ -48,7 +48,7 @@ section! {
         mailboxes: u32 = 10_000,
         /// Percentage of the mail volume to keep free. With less free space, deliveries, APPEND and COPY are
         /// refused, but deletion still works.
-        #[key(edge = Ignored)]
+        #[key(copied = Copied::AtFirst, edge = Ignored)]
         volume_reserve_percent: u32 = 2,
         /// Maximum recipients per LMTP transaction. The MTA is asked to send the rest in another transaction.
         #[key(edge = Ignored)]

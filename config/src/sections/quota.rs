@@ -35,6 +35,7 @@ section! {
         #[key(reload = Reload::Live)]
         rules: Vec<String> = Vec::new(),
         /// The dictionary that receives priv/quota/storage and priv/quota/messages after each change.
+        #[key(copied = Copied::AtFirst)]
         report_to: Option<String> = None,
         /// Whether to keep the file maildirsize up to date, for panels that read it.
         maildirsize: bool = false,

@@ -238,9 +238,7 @@ impl Site {
             None => format!("format = \"{format}\"\n"),
         };
         keys += &format!("alternative = \"{dir}/alternative\"\n");
-        if let Some(period) = self.settings.keep_deleted {
-            keys += &format!("keep_deleted = \"{period}\"\n");
-        }
+        keys += &format!("keep_deleted = \"{}\"\n", self.settings.keep_deleted.unwrap_or("0s"));
         if self.deletes_missing_homes {
             keys += "missing_home = \"delete\"\n";
         }

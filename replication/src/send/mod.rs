@@ -33,6 +33,7 @@ use std::time::Duration;
 use account::api::replication::{OutgoingRecord, PeerBacklog};
 use account::snapshot::VisibleVersion;
 use bytes::Bytes;
+use config::ReplicationMode;
 use model::{EntryId, ModSeq, ReplicaId, VersionVector};
 use parking_lot::Mutex;
 use rpc::replication::{
@@ -233,7 +234,7 @@ impl StreamSender {
                             outgoing.bytes = None;
                         }
                     }
-                    if !self.is_semi_sync() {
+                    if !self.may_be_awaited(&records) {
                         relaying
                             .hold_back(&mut records, &there.acked.seen, |replica| self.peer_reaches(replica));
                     }
@@ -341,8 +342,11 @@ impl StreamSender {
         records: &[OutgoingRecord],
         in_flight: &InFlightBatches,
     ) -> Option<SendPermit> {
-        // A client may be waiting for this batch, so skip the queue.
-        if self.is_semi_sync() && self.stream.is_streaming() {
+        // A client may be waiting for this batch, so skip the queue. Only `semi-require` outranks a bandwidth limit.
+        let mode = self.mode();
+        let is_urgent =
+            mode == ReplicationMode::SemiRequire || mode.is_semi_sync() && !self.peer.scheduler.is_limited();
+        if is_urgent && self.stream.is_streaming() {
             return Some(SendPermit::FRESH);
         }
         let octets = records.iter().filter_map(|record| record.bytes.as_ref()).map(|body| body.size).sum();
@@ -355,10 +359,21 @@ impl StreamSender {
         site != self.replicator.slot && self.peer.reaches.load(Ordering::Relaxed) & 1 << site.slot() != 0
     }
 
-    /// Gives the peer time to receive operations from their origin. Semi-sync streams do not wait.
+    /// Whether a client of this site may wait for the peer to acknowledge one of `records`.
+    fn may_be_awaited(&self, records: &[OutgoingRecord]) -> bool {
+        let is_own_message = |OutgoingRecord { record, .. }: &OutgoingRecord| {
+            record.dot.rid().site() == self.replicator.slot && record.op.added().is_some()
+        };
+        self.is_semi_sync() && records.iter().any(is_own_message)
+    }
+
+    /// Gives the peer time to receive operations from their origin. A change at this site, for which a client may
+    /// wait, ends that time.
     async fn wait_for_origin(&self, wait: Duration) {
+        let last_own = || self.stream.account.snapshot().and_then(|snapshot| snapshot.last_own);
+        let before = last_own();
         let pending = async {
-            while !self.is_semi_sync() {
+            while !self.is_semi_sync() || last_own() == before {
                 self.stream.changed.notified().await;
             }
         };
@@ -559,8 +574,12 @@ impl StreamSender {
         }
     }
 
+    fn mode(&self) -> ReplicationMode {
+        self.replicator.mode(&self.peer, &self.stream.account.names())
+    }
+
     fn is_semi_sync(&self) -> bool {
-        self.replicator.mode(&self.peer, &self.stream.account.names()).is_semi_sync()
+        self.mode().is_semi_sync()
     }
 
     /// Messages that have a semi-sync waiter.

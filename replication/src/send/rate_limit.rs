@@ -22,6 +22,10 @@ impl BandwidthLimiter {
         *self = Self { rate, free_at_us: 0 };
     }
 
+    pub(crate) fn is_limited(&self) -> bool {
+        self.rate != 0
+    }
+
     /// Charges `octets` bytes and returns how long to wait before sending them.
     pub fn spend(&mut self, now_us: u64, octets: u64) -> Duration {
         if self.rate == 0 {

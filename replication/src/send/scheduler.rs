@@ -76,6 +76,10 @@ impl SendScheduler {
         self.compare.lock().set_rate(compare);
     }
 
+    pub(crate) fn is_limited(&self) -> bool {
+        self.all.lock().is_limited()
+    }
+
     /// Acquires a permit for a batch of `octets` bytes.
     ///
     /// If the caller has batches in flight (`has_some`), returns `None` instead of waiting. The caller must

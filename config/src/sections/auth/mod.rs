@@ -75,7 +75,7 @@ section! {
         #[key(scope = Scope::SiteOrNode, edge = Ignored)]
         hashes_max: u32 = 0,
         /// The dictionary that receives the time of each login, in UNIX seconds.
-        #[key(edge = Ignored)]
+        #[key(copied = Copied::AtFirst, edge = Ignored)]
         last_login_to: Option<String> = None,
         /// The key of that time, below "shared/". %s is the service.
         #[key(edge = Ignored)]

@@ -36,6 +36,7 @@ section! {
         #[key(copied = Copied::AtFirst)]
         format: MailFormat = MailFormat::Maildir,
         /// Compression of new mail: "none", "zstd", "lz4" or "gz". Stored mail is read in any of these.
+        #[key(copied = Copied::AtFirst)]
         compression: Compression = Compression::None,
         /// Template for an account's home directory, relative to root. The variables are {domain}, {local},
         /// {user} and {hash:N} (N hexadecimal digits).
@@ -81,6 +82,7 @@ section! {
         first_valid_uid: u32 = 500,
         /// With "fsync", an acknowledged change is on stable storage. With "relaxed", it may be lost if the
         /// machine crashes.
+        #[key(copied = Copied::AtFirst)]
         durability: Durability = Durability::Fsync,
         /// What happens when an account's home has been removed. With "offline", the account waits for a repair
         /// or a deletion. With "delete", it is deleted, and the peer sites keep their copies for mail.hold.
@@ -88,6 +90,7 @@ section! {
         /// How soon idle clients are notified of changes that other programs make to their selected Maildir.
         /// With "0s", changes are detected only when the client asks, so idle sessions put no load on the
         /// file server.
+        #[key(copied = Copied::AtFirst)]
         observe: Duration = Duration::from_secs(10),
         /// How long deleted mailboxes and the messages of a mass removal are retained for `roost undo`. They use
         /// space on the volume but do not count towards the quota. "0s" disables retention.

@@ -108,6 +108,11 @@ fn prepare_settings(run: &mut Run, more: &str) -> Result<(String, u64)> {
 fn change_settings(run: &mut Run, line: &str, quota: Option<u64>) -> Result<()> {
     run.console()?.roost(line)?;
     run.quotas.push(quota);
+    if run.peer.persist("check", "")?.combined_output().contains("needs a restart") {
+        run.peer.kill();
+        run.peer.start()?;
+    }
+
     if run.members.iter().all(|member| member.is_running()) { restart_if_needed(run) } else { Ok(()) }
 }
 

@@ -176,8 +176,8 @@ fn row_40_mail_for_a_user_missing_at_the_peer_is_accepted_and_reported_until_bot
     let others = users.lines().filter(|line| !line.starts_with(ADA));
     let others: String = others.map(|line| format!("{line}\n")).collect();
     std::fs::write(a.path("users"), &others).unwrap();
-    eventually("site a refuses the user's mail", || {
-        a.deliver_to(ADA, "refused").starts_with("550 ").then_some(())
+    eventually("site a defers the user's mail", || {
+        a.deliver_to(ADA, "deferred").starts_with("451 ").then_some(())
     });
     assert!(b.deliver_to(ADA, "kept").starts_with("250 "));
     eventually("site b says what is wrong", || {
@@ -196,13 +196,13 @@ fn row_40_mail_for_a_user_missing_at_the_peer_is_accepted_and_reported_until_bot
         (found.code == 0 && found.json().as_array()?.len() == 2).then_some(())
     });
     for site in [&a, &b] {
-        std::fs::write(site.path("users"), &others).unwrap();
-        eventually("mail for a user deleted at both sites is rejected permanently", || {
-            site.deliver_to(ADA, "refused").starts_with("550 ").then_some(())
-        });
         // Mail that site b accepts between the two deletions is never seen by a user.
         b.deliver_to(ADA, "between");
+        std::fs::write(site.path("users"), &others).unwrap();
     }
+    eventually("mail for a user deleted at both sites is rejected permanently", || {
+        [&a, &b].iter().all(|site| site.deliver_to(ADA, "refused").starts_with("550 ")).then_some(())
+    });
     eventually("no work is pending for that user", || {
         b.roost(&["replication", "status"]).ok().ends_with("no account is behind\n").then_some(())
     });

@@ -135,8 +135,8 @@ fn an_empty_site_defers_clients_until_its_peer_answers_or_is_given_up() {
     assert!(b.deliver_to(ADA, "new").starts_with('4'));
     assert!(b.roost(&["check"]).stdout.contains("refilled"));
 
-    std::fs::remove_file(b.path("mail/.roost/refilling")).unwrap();
-    eventually("site b serves", || login(&b).contains("a OK").then_some(()));
+    b.give_up_refill();
+    assert!(login(&b).contains("a OK"));
 }
 
 #[test]

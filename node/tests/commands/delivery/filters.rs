@@ -70,7 +70,7 @@ fn a_script_of_200_kilobytes_is_active_at_the_other_site_octet_for_octet() {
 
 #[test]
 fn a_script_error_is_logged_once_with_user_and_line() {
-    let node = Node::start();
+    let mut node = Node::start();
     put(&node, "require \"fileinto\";\nfileinto \"Nowhere\";\n");
     for id in ["Q1", "Q2"] {
         assert!(node.deliver_to(ADA, id).starts_with("250 "));
@@ -80,7 +80,11 @@ fn a_script_error_is_logged_once_with_user_and_line() {
         "Sieve script \"rules\" of {ADA}: line 2: there is no folder \"Nowhere\", so the message goes to INBOX"
     );
     assert_eq!(node.log().matches(&wanted).count(), 1, "{}", node.log());
+
+    let submission = format!("[sieve]\nsubmission = \"{}\"\n", testkit::reserve_port());
+    node.restart_adding(&submission);
     put(&node, "redirect \"x@example.org\";");
+    node.restart_with(&submission, "");
     assert!(node.deliver_to(ADA, "Q3").starts_with("250 "));
     assert!(node.log().contains("[sieve] has no submission"), "{}", node.log());
     assert_eq!(nonempty_mailboxes(&node), ["INBOX messages=3"]);

@@ -112,11 +112,9 @@ fn every_lock_and_a_kick_end_every_session_and_close_every_way_in() {
     for (file, text) in locks {
         let _held = cluster.hold_all_sessions();
         write(&cluster.nodes, file, &text);
-        // The MTA's own logins run no program, as in Dovecot.
-        let open = listeners(|way| file == "after-login" && way.listener == "sasl");
         eventually(&text, || {
             cluster.nodes.roost(OWNER, &["kick", ADA]);
-            (cluster.admitting() == open && !cluster.has_sessions()).then_some(())
+            (cluster.admitting().is_empty() && !cluster.has_sessions()).then_some(())
         });
         unlock(&cluster.nodes);
     }

@@ -94,7 +94,7 @@ fn a_folder_made_between_two_peers_takes_mail_once_the_second_has_joined() {
 fn a_lost_site_does_not_start_empty_and_joins_again() {
     let mut a = Machine::first();
     let b = a.invite("site b");
-    a.apply("quota = { storage = '5M', messages = 9 }", "--yes").ok();
+    a.apply("quota = { storage = '5M', messages = 9 }", "--yes --this-site").ok();
     a.deliver("one");
     b.waits_for(&["one"]);
     eventually("site b knows which keys site a has", || {

@@ -51,7 +51,9 @@ fn a_reload_names_a_changed_file_that_is_read_only_at_the_start() {
     let node = Node::prepare();
     let address = testkit::reserve_port();
     node.write("provider", &format!("http://roost:first@{address}/"));
-    let node = node.with_sections("[[auth.passdb]]\ndriver = 'oauth2'\nurl = 'file:provider'").started();
+    let node = node
+        .with_sections("[[auth.passdb]]\ndriver = 'oauth2'\nurl = 'file:provider'\naudience = '*'")
+        .started();
     assert!(node.roost(&["config", "reload"]).ok().contains("nothing has changed"));
 
     node.write("provider", &format!("http://roost:second@{address}/"));

@@ -33,6 +33,7 @@ fn assert_acked_body_is_on_peer(add: impl FnOnce(&Node) + Send, [subject, text]:
     a.stop();
 
     let mut b = start(1, &addresses);
+    b.give_up_refill();
     assert!(b.deliver_to(GRACE, "one").starts_with("250 "));
     let home = b.path("mail/example.org/ada");
     std::fs::write(&home, "no directory: the account cannot come yet").unwrap();

@@ -113,6 +113,7 @@ fn a_mass_removal_inferred_from_a_peer_waits_for_operator_confirmation() {
     let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
     let start = |own| prepared_site(pki.path(), own, &addresses, ("", "")).started();
     let a = start(0);
+    a.give_up_refill();
     a.roost(&["replication", "pause", "b"]).ok();
     with_papers(&a);
     let b = start(1);

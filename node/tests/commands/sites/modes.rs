@@ -88,6 +88,8 @@ fn nothing_is_taken_from_a_site_that_is_not_configured() {
     let [a, b, c] = addresses::<3>();
     let start = |own, seen: &[_]| prepared_site(pki.path(), own, seen, ("", "")).started();
     let (known, stranger) = (start(0, &[a, b]), start(2, &[a, b, c]));
+    known.give_up_refill();
+    stranger.give_up_refill();
     assert!(stranger.deliver("foreign").starts_with("250 "));
     let refused = "the certificate is for node 1 of site c, and no CA of that site is configured here";
     eventually("it is refused", || known.log().contains(refused).then_some(()));

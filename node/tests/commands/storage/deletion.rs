@@ -133,7 +133,7 @@ fn a_deletion_finds_a_named_home_after_its_user_has_left() {
         site.set_users(with_home(site, GRACE, "two"));
     }
     for user in [ADA, GRACE] {
-        a.roost(&["account", "delete", user, "--yes"]).ok();
+        a.roost(&["account", "delete", user, "--yes", "--now"]).ok();
     }
     assert!(!a.path("mail/one").exists());
 

@@ -43,7 +43,7 @@ fn kill_at_each_step(verb: &str, check_new_state: fn(&Node, &Users)) {
     if !is_possible() {
         return;
     }
-    let mut node = Node::start();
+    let mut node = Node::prepare().with_mail("keep_deleted = '0s'").started();
     let (users, trace) = run(&mut node, 0, verb, None);
     check_new_state(&node, &users);
 

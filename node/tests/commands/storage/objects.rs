@@ -62,7 +62,7 @@ fn a_message_costs_one_put_and_one_get_and_an_outage_loses_nothing() {
     assert!(node.deliver_to(ADA, "later").starts_with('4'));
     assert!(client.try_request("FETCH 1 BODY.PEEK[]").unwrap_err().contains("UNAVAILABLE"));
     assert_ne!(node.roost(&["verify", ADA, "--repair"]).code, 0);
-    node.roost(&["account", "delete", ADA, "--yes"]).fails(75);
+    node.roost(&["account", "delete", ADA, "--yes", "--now"]).fails(75);
     node.restart_with("cache = \"0\"", "cache = \"100M\"");
     server.start();
     eventually("the server is back", || (node.roost(&["verify", ADA]).code == 0).then_some(()));
@@ -76,7 +76,7 @@ fn a_message_costs_one_put_and_one_get_and_an_outage_loses_nothing() {
         &format!("rm -r $(ls -dt {}/*/*/* | grep -v /claim/ | head -1)", server.path("data/mail/test")),
     );
     assert_eq!(node.roost(&["verify", ADA, "--json"]).stdout.matches("\"missing\"").count(), 1);
-    node.roost(&["account", "delete", ADA, "--yes"]).ok();
+    node.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
     assert_eq!(object_count(&node, &server), 0);
 }
 
@@ -219,7 +219,7 @@ fn a_site_that_was_reset_gives_no_object_of_a_deleted_user_to_the_next_one() {
     a.kill();
     shell(&a, "rm -r mail state");
     b.wait_for_peers(false);
-    b.roost(&["account", "delete", ADA, "--yes"]).ok();
+    b.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
     assert!(b.deliver_to(ADA, "new").starts_with("250"));
     a.start_again();
     eventually("the sync succeeds", || {
@@ -249,11 +249,11 @@ fn a_test_copy_of_a_site_deletes_no_object() {
     eventually("the verdict says so", || {
         copy.roost(&["check"]).stdout.contains("another copy").then_some(())
     });
-    copy.roost(&["account", "delete", ADA, "--yes"]).ok();
+    copy.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
 
     assert_eq!(object_count(&live, &server), 2);
     assert_eq!(live.inbox_subjects(ADA), ["earlier", "later"]);
-    live.roost(&["account", "delete", ADA, "--yes"]).ok();
+    live.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
     assert_eq!(object_count(&live, &server), 0);
 }
 
@@ -278,7 +278,7 @@ fn a_copy_of_hard_links_writes_nothing_to_the_bucket_until_it_is_claimed() {
         assert!(copy.deliver_to(user, "later").starts_with("250"));
     }
     assert_eq!(copy.inbox_subjects(ADA), ["earlier", "later"]);
-    copy.roost(&["account", "delete", ADA, "--yes"]).ok();
+    copy.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
     assert!(copy.roost(&["check"]).stdout.contains("roost site claim --yes"));
     assert_eq!(bucket(), before);
 

@@ -57,7 +57,7 @@ fn all_files_belong_to_the_user_through_a_backup_a_deletion_and_a_restore() {
         node.write("users", &line(GRACE, 61_002, "grace"));
         node.stop();
         node.start_again();
-        node.roost(&["account", "delete", ADA, "--yes"]).ok();
+        node.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
         assert_eq!(shell(&node, "ls -A home/ada"), "");
 
         assert!(node.roost(&["restore", ADA]).fails(67).contains("first"));
@@ -90,7 +90,7 @@ fn encryption_and_a_second_site_work() {
         assert_eq!(shell(site, "grep -rli marmalade home || true"), "");
     }
 
-    a.roost(&["account", "delete", ADA, "--yes"]).ok();
+    a.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
 
     let files = || shell(&b, "find home/ada -mindepth 1");
     let emptied = testkit::wait::until(TIMEOUT, || files().is_empty().then_some(()));

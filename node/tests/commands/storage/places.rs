@@ -39,7 +39,7 @@ fn after_a_rename_the_old_domain_can_be_deleted_and_its_directories_removed() {
         let listed = node.roost(&["account", "list"]).ok();
         assert!(!listed.contains("example.org"), "{listed}");
 
-        node.roost(&["domain", "delete", "example.org", "--yes"]).ok();
+        node.roost(&["domain", "delete", "example.org", "--yes", "--now"]).ok();
         node.stop();
         shell(&node, "find mail run/old -name example.org -prune -exec rm -r {} +");
         node.start_again();
@@ -47,7 +47,7 @@ fn after_a_rename_the_old_domain_can_be_deleted_and_its_directories_removed() {
         assert_whole(&node, NEW_GRACE, &of_grace);
 
         for user in [NEW_ADA, NEW_GRACE] {
-            node.roost(&["account", "delete", user, "--yes"]).ok();
+            node.roost(&["account", "delete", user, "--yes", "--now"]).ok();
         }
         assert_eq!(files_with(&node, "ada-") + &files_with(&node, "grace-"), "");
         assert_eq!(shell(&node, "ls mail/.roost/stores 2>/dev/null || true"), "", "all claims have ended");
@@ -69,7 +69,7 @@ fn an_old_name_neither_destroys_nor_reads_a_store_that_has_not_moved_yet() {
         node.set_users(format!("{ADA}:{{PLAIN}}next\n"));
         let next_users = node.roost(&["fetch", ADA, "hdr.subject", "all"]);
         assert!(!next_users.stdout.contains("ada-"), "{next_users:?}");
-        node.roost(&["account", "delete", ADA, "--yes"]).ok();
+        node.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
 
         assert_whole(&node, NEW_ADA, &subjects);
     }
@@ -98,7 +98,7 @@ fn a_user_whose_entry_leads_into_the_store_of_another_gets_none_of_it() {
     ));
     deliver(&node, GRACE, "own");
     assert_eq!(node.inbox_subjects(GRACE), ["own"]);
-    node.roost(&["account", "delete", GRACE, "--yes"]).ok();
+    node.roost(&["account", "delete", GRACE, "--yes", "--now"]).ok();
     assert_whole(&node, ADA, &["hers".to_owned()]);
 }
 
@@ -114,7 +114,7 @@ fn a_deletion_leaves_a_store_that_only_a_name_leads_to() {
     assert!(node.path("mail/example.org/alan/Maildir/cur/1.old:2,").exists());
 
     node.set_users("alan@example.org:{PLAIN}x\n");
-    node.roost(&["account", "delete", "alan@example.org", "--yes"]).ok();
+    node.roost(&["account", "delete", "alan@example.org", "--yes", "--now"]).ok();
     assert!(!node.path("mail/example.org/alan").exists());
 }
 
@@ -158,7 +158,7 @@ fn a_deletion_frees_the_store_of_its_name_for_a_rename() {
         node.write(&format!("mail/example.org/ada/Maildir/{name}"), "");
     }
 
-    node.roost(&["account", "delete", ADA, "--yes"]).ok();
+    node.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
     APART.set_users(&node, &[ADA]);
     node.roost(&["account", "rename", GRACE, ADA]).ok();
     node.roost(&["account", "relocate", ADA]).ok();
@@ -240,7 +240,7 @@ fn what_an_adoption_has_set_aside_moves_with_the_home_and_goes_with_the_account(
     APART.set_users(&node, &[NEW_ADA]);
     node.roost(&["account", "relocate", "-A"]).ok();
     assert!(files_with(&node, "former").contains("homes/example.com/ada"));
-    node.roost(&["account", "delete", NEW_ADA, "--yes"]).ok();
+    node.roost(&["account", "delete", NEW_ADA, "--yes", "--now"]).ok();
     assert_eq!(files_with(&node, "former"), "");
 }
 

@@ -163,7 +163,7 @@ fn a_deletion_leaves_another_accounts_home_that_lies_in_its_store() {
     deliver(&node, GRACE, "grace's");
     shell(&node, "cd mail/example.org && cp -a grace ada/Maildir/saved");
 
-    node.roost(&["account", "delete", ADA, "--yes"]).ok();
+    node.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
     assert_ne!(shell(&node, "grep -rl \"Subject: grace's\" mail/example.org/ada"), "");
     wait_for_verdict(&node, "may have the only copy");
     assert_eq!(node.inbox_count(ADA), 0);

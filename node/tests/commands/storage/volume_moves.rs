@@ -400,7 +400,7 @@ fn a_deletion_removes_both_homes_of_an_interrupted_move() {
     kill_after_the_switch(&mut node, &mounts);
     node.start_again();
 
-    node.roost(&["account", "delete", ADA, "--yes"]).ok();
+    node.roost(&["account", "delete", ADA, "--yes", "--now"]).ok();
     assert_emptied(&node, &mounts, "v");
     assert_emptied(&node, &mounts, "w");
 }

@@ -212,7 +212,7 @@ fn removed_mail_leaves_a_maildir_whose_home_is_on_another_volume_and_can_return(
     assert_eq!(shell(&node, &format!("grep -rl Subject {store} || true")), "");
     assert!(!mounts.has("v/ada/.Box"));
 
-    node.roost(&["undo", ADA, "--since", "1h"]).ok();
+    node.roost(&["undo", ADA, "--since", "1h", "--include-operator"]).ok();
     assert_eq!([node.count_in("INBOX"), node.count_in("Box")], [1, 1]);
     node.roost(&["verify", ADA]).ok();
 }

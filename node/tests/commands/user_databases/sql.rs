@@ -156,6 +156,7 @@ fn replication_finds_the_accounts_of_a_database_that_cannot_list_users() {
     use_sqlite(&mut sites.a);
     use_sqlite(&mut sites.b);
     sites.b.stop();
+    sites.a.give_up_refill();
     assert_eq!(deliver(&sites.a, GRACE, "one"), 250);
     sites.a.kill();
     sites.a.start_again();

@@ -69,7 +69,8 @@ fn bearer(node: &Node, user: &str, token: &str) -> String {
 fn introspection_accepts_only_an_active_token_of_the_same_user() {
     let provider = Provider::start();
     let urls = [format!("http://{}/", testkit::reserve_port()), provider.url.replace("//", "//id:key@")];
-    let mut node = node_with(&format!("driver = \"oauth2\"\nurl = {urls:?}\nsettings.scope = \"mail\""));
+    let mut node =
+        node_with(&format!("driver = \"oauth2\"\naudience = '*'\nurl = {urls:?}\nsettings.scope = \"mail\""));
     assert_eq!([login(&node, ADA, "secret"), login(&node, ADA, "tok&en")], ["OK", REFUSED]);
     assert!(provider.requests.lock().is_empty(), "a password is not sent to the provider");
     assert_eq!(bearer(&node, ADA, "tok&en"), "[UNAVAILABLE]");
@@ -89,7 +90,7 @@ fn introspection_accepts_only_an_active_token_of_the_same_user() {
 #[test]
 fn an_unverified_address_opens_no_mail() {
     let provider = Provider::start();
-    let mut node = node_with(&format!("driver = \"oauth2\"\nurl = {:?}", provider.url));
+    let mut node = node_with(&format!("driver = \"oauth2\"\naudience = '*'\nurl = {:?}", provider.url));
     for (verified, result) in
         [(json!(true), "OK"), (json!("true"), "OK"), (json!("false"), REFUSED), (json!(false), REFUSED)]
     {
@@ -124,8 +125,10 @@ fn introspection_checks_the_audience_and_reads_scopes_from_scp() {
 #[test]
 fn refused_client_credentials_are_an_outage() {
     let provider = Provider::start();
-    let mut node =
-        node_with(&format!("driver = \"oauth2\"\nurl = {:?}", provider.url.replace("//", "//roost:lapsed@")));
+    let mut node = node_with(&format!(
+        "driver = \"oauth2\"\naudience = '*'\nurl = {:?}",
+        provider.url.replace("//", "//roost:lapsed@")
+    ));
     for (status, body) in
         [(401, Value::Null), (403, Value::Null), (400, json!({ "error": "invalid_client" }))]
     {
@@ -149,7 +152,9 @@ fn a_sandboxed_node_reads_its_directory_of_signing_keys() {
     write_file(keys.path(), "default/HS256/default", &STANDARD.encode([7; 32]));
 
     let dict = format!("fs:posix:prefix={}/", keys.path().display());
-    let mut node = node_with(&format!("driver = \"oauth2\"\nsettings.local_validation_key_dict = {dict:?}"));
+    let mut node = node_with(&format!(
+        "driver = \"oauth2\"\naudience = '*'\nsettings.local_validation_key_dict = {dict:?}"
+    ));
     node.restart_with("[node]", "[node]\nsandbox = true");
 
     for (is_verified, result) in [(true, "OK"), (false, REFUSED)] {

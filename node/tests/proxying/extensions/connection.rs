@@ -49,7 +49,7 @@ fn compress(plain: &mut Client) -> LineClient<Compressed> {
 
 #[test]
 fn compression_survives_handovers_and_ends_with_unauthenticate() {
-    let site = site_with(|_| ());
+    let site = site_with(|config| config.auth.unauthenticate = true);
     site.assign(ADA, 2);
     site.assign(BOB, 3);
     let text = message("large", 600_000);
@@ -91,9 +91,11 @@ fn compressed_input_has_the_limits_of_plain_input() {
 
 #[test]
 fn a_client_behind_a_proxy_cannot_log_in_again() {
-    let trust: fn(&mut config::Config) =
-        |config| config.auth.trusted_networks = vec!["127.0.0.0/8".parse().unwrap()];
-    for configure in [trust, |config| config.auth.unauthenticate = false] {
+    let trust: fn(&mut config::Config) = |config| {
+        config.auth.unauthenticate = true;
+        config.auth.trusted_networks = vec!["127.0.0.0/8".parse().unwrap()];
+    };
+    for configure in [trust, |_| ()] {
         let node = InProcessNode::alone_with(configure);
         assert!(
             !node

@@ -14,6 +14,7 @@ mod bounds;
 mod bystanders;
 mod chart;
 mod cluster;
+mod compare_modes;
 mod compare_nfs;
 mod compare_sites;
 mod database_logins;
@@ -100,6 +101,8 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Task {
+    /// Compare the replication modes async and semi-prefer, at round trips of 0 and 20 ms
+    CompareModes,
     /// Compare the NFS operation counts and throughput of Roost and Dovecot
     CompareNfs(compare_nfs::Options),
     /// Compare two-site replication in Roost and Dovecot
@@ -113,6 +116,10 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let outcome = match &arguments.command {
         None => run(&arguments).map(|()| ExitCode::SUCCESS),
+        Some(Task::CompareModes) => compare_modes::run().map(|table| {
+            print!("{table}");
+            ExitCode::SUCCESS
+        }),
         Some(Task::CompareNfs(options)) => Machines::Guests.report(|| compare_nfs::run(options)),
         Some(Task::CompareSites(options)) => Machines::Hosts.report(|| compare_sites::run(options)),
         Some(Task::Agent { address }) => jepsen::lab::agent::serve(*address).map(|()| ExitCode::SUCCESS),

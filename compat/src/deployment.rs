@@ -127,7 +127,8 @@ impl Deployment {
             )?;
         }
 
-        let builder = Site::builder(binary).directory(at).users(&[ADA, GRACE, LARGE, LOVELACE]);
+        let builder =
+            Site::builder(binary).without_sandbox().directory(at).users(&[ADA, GRACE, LARGE, LOVELACE]);
         let sites = build(builder, at)?;
         let nodes = sites.into_iter().flat_map(|site| site.nodes).map(Node).collect();
         Ok(Self { nodes, address_lock: None, directory })

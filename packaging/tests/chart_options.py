@@ -6,7 +6,7 @@ import sqlite3
 import urllib.request
 from pathlib import Path
 
-from clients import ADA, PASSWORD, deliver, subjects
+from clients import ADA, PASSWORD, any_certificate, deliver, subjects
 from commands import attempt, eventually, output
 from containers import Network
 from control_plane import NAMESPACE, Object
@@ -159,8 +159,9 @@ def scrape(operator: Operator, name: str, targets: int) -> None:
         if monitor["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items():
             port = next(entry["port"] for entry in service["spec"]["ports"] if entry["name"] == endpoint["port"])
             for pod in operator.kubelet.endpoints(service):
-                url = f"http://{pod['status']['podIP']}:{port}/metrics"
+                url = f"{endpoint['scheme']}://{pod['status']['podIP']}:{port}/metrics"
                 request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
-                assert urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request).read().endswith(b"# EOF\n")
+                handlers = [urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=any_certificate())]
+                assert urllib.request.build_opener(*handlers).open(request).read().endswith(b"# EOF\n")
                 targets -= 1
     assert targets == 0

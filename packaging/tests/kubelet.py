@@ -12,7 +12,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-from clients import Address
+from clients import Address, any_certificate
 from containers import Container, Host, Mount, Network
 from control_plane import NAMESPACE, ControlPlane, Object
 from images import Image
@@ -235,7 +235,8 @@ class Pod:
 
 def probe(host: Host, container: Object, described: Object) -> bool:
     port = port_named(container, described["httpGet"]["port"])
-    connection = http.client.HTTPConnection(host.address, port, timeout=described["timeoutSeconds"])
+    assert described["httpGet"]["scheme"] == "HTTPS"
+    connection = http.client.HTTPSConnection(host.address, port, timeout=described["timeoutSeconds"], context=any_certificate())
     try:
         connection.request("GET", described["httpGet"]["path"])
         return connection.getresponse().status == 200

@@ -28,6 +28,7 @@ const MARKER_CONTENTS: &[u8] =
 /// Longer than a peer takes to notice a restart, after which it discards this site's earlier acknowledgements.
 const FIRST_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Marks a tree that is served for the first time, if it has peers and no homes. Blocking.
@@ -52,13 +53,19 @@ impl Replicator {
         self.is_refilling.load(Ordering::Acquire)
     }
 
-    /// Whether, during the refill, there are peers that may have this account, and all of them are down.
+    /// Whether, during the refill, a peer may have this account, and none is up that could pass it on.
     pub fn refill_awaits_link(&self, names: &AccountNames) -> bool {
-        let may_have = |peer: &&Arc<PeerSite>| {
-            peer.policy.accepts(names) && peer.has_addresses() && !peer.is_refilling.load(Ordering::Relaxed)
-        };
-        let sources = || self.peers.iter().filter(may_have);
-        self.is_refilling() && sources().next().is_some() && sources().all(|peer| !*peer.up.borrow())
+        let sources = || self.peers.iter().filter(|peer| peer.policy.accepts(names));
+        self.is_refilling()
+            && sources().all(|peer| !*peer.up.borrow())
+            && sources().any(|peer| peer.has_addresses() && !peer.is_refilling.load(Ordering::Relaxed))
+    }
+
+    /// Gives the peers of a node that has just started the time to answer.
+    pub async fn await_first_link(&self, names: &AccountNames) {
+        while Duration::from_millis(self.now_ms()) < FIRST_WAIT && self.refill_awaits_link(names) {
+            tokio::time::sleep(LINK_POLL_INTERVAL).await;
+        }
     }
 
     /// When this node started, if it is refilling a site that has served before.

@@ -54,7 +54,7 @@ fn profile(options: &[&str]) -> &'static str {
     let has = |name: &str| options.iter().any(|option| option.starts_with(name));
     if has("--profile") {
         "profiling"
-    } else if ["--only", "--quick", "--messages", "--list", "--help"].into_iter().any(has) {
+    } else if ["--only", "--quick", "--messages", "--list", "--help", "compare-modes"].into_iter().any(has) {
         "release"
     } else {
         "dist"

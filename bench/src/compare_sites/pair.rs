@@ -54,6 +54,12 @@ impl Pair {
                 chown_to_server(&path)?;
             }
         }
+        if system == Kind::Roost {
+            // The lag counts from the acknowledgement, so neither server may wait for its peer before that.
+            [&a, &b]
+                .iter()
+                .try_for_each(|end| end.machine.edit_config("peers = ", "mode = \"async\"\npeers = "))?;
+        }
         if system == Kind::Dovecot {
             dovecot::write(dir, [&a, &b], format)?;
         }

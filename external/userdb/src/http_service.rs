@@ -19,23 +19,47 @@ pub(crate) struct HttpService {
     pub(crate) has_credentials: bool,
 }
 
-/// Trusts the CA in `tls_ca_cert_file`, or else the system's CAs.
-pub(crate) fn tls_config(settings: &mut Settings, read: ReadFile<'_>) -> Result<TlsConfig, SettingsError> {
-    let pem = settings.take("tls_ca_cert_file").map(|file| read(file.as_ref())).transpose()?;
-    let tls = http_client::tls_config(pem.as_deref());
+/// How the servers of one database are reached.
+pub(crate) struct Transport {
+    tls: TlsConfig,
+    /// Whether an `http://` address may be another host's.
+    allows_plain_text: bool,
+}
 
-    let Some(name) = settings.take("tls_server_name") else { return Ok(tls) };
-    tls.expecting(name).ok_or_else(|| SettingsError::invalid("tls_server_name", "write a host name"))
+impl Transport {
+    /// Trusts the CA in `tls_ca_cert_file`, or else the system's CAs.
+    pub(crate) fn read(settings: &mut Settings, read: ReadFile<'_>) -> Result<Self, SettingsError> {
+        let allows_plain_text = !settings.choice("tls", &[("yes", true), ("no", false)])?;
+        let pem = settings.take("tls_ca_cert_file").map(|file| read(file.as_ref())).transpose()?;
+        let mut tls = http_client::tls_config(pem.as_deref());
+
+        if let Some(name) = settings.take("tls_server_name") {
+            let invalid = || SettingsError::invalid("tls_server_name", "write a host name");
+            tls = tls.expecting(name).ok_or_else(invalid)?;
+        }
+        Ok(Self { tls, allows_plain_text })
+    }
+
+    fn endpoint(&self, url: &str) -> Result<HttpEndpoint, SettingsError> {
+        let endpoint = HttpEndpoint::new(url, &self.tls)
+            .ok_or_else(|| SettingsError::invalid("url", "write an https:// or http:// address"))?;
+
+        let host = &endpoint.host;
+        let is_plain = url.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:"));
+        if is_plain && !self.allows_plain_text && !auth::is_loopback(host) {
+            let why = format!(
+                "logins would be checked with {host} in plain text; use https://, or set settings.tls = false"
+            );
+            return Err(SettingsError::invalid("url", why));
+        }
+        Ok(endpoint)
+    }
 }
 
 impl HttpService {
     /// Returns `None` if there is no URL.
-    pub(crate) fn new(urls: &[String], tls: &TlsConfig) -> Result<Option<Self>, SettingsError> {
-        let servers = urls
-            .iter()
-            .map(|url| HttpEndpoint::new(url, tls))
-            .collect::<Option<_>>()
-            .ok_or_else(|| SettingsError::invalid("url", "write an https:// or http:// address"))?;
+    pub(crate) fn new(urls: &[String], transport: &Transport) -> Result<Option<Self>, SettingsError> {
+        let servers = urls.iter().map(|url| transport.endpoint(url)).collect::<Result<_, _>>()?;
         let has_credentials =
             urls.iter().filter_map(|url| url.split('/').nth(2)).any(|host| host.contains('@'));
         Ok((!urls.is_empty()).then_some(Self { servers, has_credentials }))

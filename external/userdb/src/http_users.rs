@@ -4,7 +4,7 @@ use auth::Unavailable;
 use auth::passdb::{Lookup, LookupPurpose, UserRow, UserSource};
 use serde_json::Value;
 
-use crate::http_service::{HttpRequest, HttpService, tls_config};
+use crate::http_service::{HttpRequest, HttpService, Transport};
 use crate::settings::Settings;
 use crate::{ReadFile, SettingsError, json};
 
@@ -20,8 +20,8 @@ impl HttpUsers {
         purposes: &[LookupPurpose],
         read: ReadFile<'_>,
     ) -> Result<Self, SettingsError> {
-        let tls = tls_config(settings, read)?;
-        let service = HttpService::new(&settings.urls, &tls)?.ok_or(SettingsError::Missing("url"))?;
+        let servers = Transport::read(settings, read)?;
+        let service = HttpService::new(&settings.urls, &servers)?.ok_or(SettingsError::Missing("url"))?;
         Ok(Self { service, is_userdb: purposes == [LookupPurpose::User] })
     }
 }

@@ -89,8 +89,8 @@ impl Table {
             // A merge moves mail. Only a rename shows that both accounts were one person's.
             let DeletionCause::Merged { into } = &deletion.cause else { return None };
             let is_same_user = self.entry(&into.key).record.namings.iter().any(|naming| {
-                matches!(&naming.cause, NamingCause::Renamed { successor, replaces, .. }
-                    if *successor == account.key || *replaces == account)
+                naming.replaces(&account)
+                    || matches!(&naming.cause, NamingCause::Renamed { successor, .. } if *successor == account.key)
             });
             if !is_same_user {
                 return None;

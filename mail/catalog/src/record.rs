@@ -71,7 +71,8 @@ pub enum NamingCause {
         from: UserName,
         /// The key of the account that `from` leads to afterwards.
         successor: UserName,
-        /// Where the new name led before. Mail that any site has put there belongs to the renamed user.
+        /// Where the new name led before. Mail that any site has put there belongs to the renamed user, unless the
+        /// generation is the rename's own time ([`AccountRecord::precede_user_database`]).
         replaces: AccountRef,
     },
 }
@@ -98,6 +99,19 @@ pub enum DeletionCause {
     Merged {
         into: AccountRef,
     },
+}
+
+impl Naming {
+    /// Whether this is a rename that takes its name from `account`.
+    pub fn replaces(&self, account: &AccountRef) -> bool {
+        let NamingCause::Renamed { replaces, .. } = &self.cause else { return false };
+        replaces == account
+            || self.precedes_user_database() && replaces.key == account.key && account.generation < self.at_us
+    }
+
+    fn precedes_user_database(&self) -> bool {
+        matches!(&self.cause, NamingCause::Renamed { replaces, .. } if replaces.generation == self.at_us)
+    }
 }
 
 impl Deletion {
@@ -158,6 +172,25 @@ impl AccountRecord {
         !was_renamed
             && created_us(self) > created_us(renamed)
             && at_us.saturating_sub(created_us(self)) < EARLY_USE_US
+    }
+
+    /// Whether the last rename shows that `other` is an account of the same person.
+    pub(crate) fn absorbs(&self, other: &Self) -> bool {
+        let Some(naming) = self.namings.last() else { return false };
+        let is_later = other.created.is_some_and(|created| created.at_us > naming.at_us);
+        naming.replaces(&other.current())
+            && other.is_early_use_by(self, naming.at_us)
+            && (is_later || !naming.precedes_user_database())
+    }
+
+    /// Notes that the user database still had the old name at the last rename. An account that the new name had by then,
+    /// at any site, is another person's.
+    pub fn precede_user_database(&mut self) {
+        let Some(mut naming) = self.namings.pop_last() else { return };
+        if let NamingCause::Renamed { replaces, .. } = &mut naming.cause {
+            replaces.generation = naming.at_us;
+        }
+        self.namings.insert(naming);
     }
 
     /// Gives the account a name that no user has. Every site computes the same naming, and a real rename that is

@@ -326,10 +326,8 @@ fn claim_of(record: &AccountRecord) -> Option<Claim> {
 }
 
 fn resolve(mut loser: AccountRecord, winner: &AccountRecord) -> Option<NameConflict> {
-    if let NamingCause::Renamed { replaces, .. } = &winner.namings.last()?.cause
-        && *replaces == loser.current()
-        && loser.is_early_use_by(winner, winner.named_at_us())
-    {
+    winner.namings.last()?;
+    if winner.absorbs(&loser) {
         return Some(NameConflict::Merge { from: loser.current(), into: winner.current() });
     }
 

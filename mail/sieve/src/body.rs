@@ -9,7 +9,7 @@ use crate::SieveError;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::matching::{Keys, Matcher};
-use crate::parts::{FlatPart, Kind, PART_BYTES_MAX};
+use crate::parts::{FlatPart, Kind};
 use crate::run::Run;
 use crate::text::Text;
 
@@ -52,19 +52,18 @@ pub(crate) fn body(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<BodyT
 impl BodyTest {
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let octets = run.mail.octets;
-        run.charge_scan(4 * octets.len())?;
         let parts = run.parts()?;
 
         let values = match &self.what {
             BodyTransform::Raw => {
+                run.charge_scan(4 * octets.len())?;
                 let message = parts.first().filter(|message| message.has_body(octets));
-                message.map(|message| raw(message.body.of(octets))).into_iter().collect()
+                message.map(|message| undeclared(message.body.of(octets))).into_iter().collect()
             }
-            BodyTransform::Text => values(&parts, octets, &["text".to_owned()], FlatPart::visible_text),
+            BodyTransform::Text => values(run, &parts, &["text".to_owned()], FlatPart::visible_text)?,
             BodyTransform::Content(types) => {
                 let types = run.texts(types)?;
-                run.charge_scan(TYPE_BYTES.saturating_mul(parts.len()).saturating_mul(types.len()))?;
-                values(&parts, octets, &types, FlatPart::decoded)
+                values(run, &parts, &types, FlatPart::decoded)?
             }
         };
 
@@ -76,28 +75,33 @@ impl BodyTest {
 /// Returns the text of each part that matches `types` and has a body. A multipart contributes its prologue
 /// and epilogue, and an embedded message contributes its header (RFC 5173 §5.2).
 fn values(
+    run: &mut Run<'_>,
     parts: &[FlatPart],
-    octets: &[u8],
     types: &[String],
     read: fn(&FlatPart, &[u8]) -> String,
-) -> Vec<String> {
+) -> Result<Vec<String>, SieveError> {
+    let octets = run.mail.octets;
+    run.charge_scan(TYPE_BYTES.saturating_mul(parts.len()).saturating_mul(types.len()))?;
     let is_wanted =
         |part: &FlatPart| part.has_body(octets) && types.iter().any(|wanted| is_type(part, wanted));
+
     let mut values = Vec::new();
     for (at, part) in parts.iter().enumerate().filter(|(_, part)| is_wanted(part)) {
-        match part.kind {
-            Kind::Leaf => values.push(read(part, octets)),
-            Kind::Multipart => values.extend(part.prologue_and_epilogue(octets).map(raw)),
-            Kind::Message => {
-                values.extend(parts.get(at + 1).map(|inner| undeclared(inner.header.of(octets))))
+        let sources = match part.kind {
+            Kind::Leaf => {
+                run.charge_scan(4 * part.body.of(octets).len())?;
+                values.push(read(part, octets));
+                continue;
             }
+            Kind::Multipart => part.prologue_and_epilogue(octets).to_vec(),
+            Kind::Message => parts.get(at + 1).map(|inner| inner.header.of(octets)).into_iter().collect(),
+        };
+        for source in sources {
+            run.charge_scan(4 * source.len())?;
+            values.push(undeclared(source));
         }
     }
-    values
-}
-
-fn raw(octets: &[u8]) -> String {
-    undeclared(octets.get(..PART_BYTES_MAX).unwrap_or(octets))
+    Ok(values)
 }
 
 /// `""` matches every type, and `"text"` matches `text/*` (RFC 5173 §5.2).

@@ -66,6 +66,8 @@ use std::sync::Arc;
 
 /// Maximum size of a script.
 pub const SCRIPT_BYTES_MAX: usize = 2 << 20;
+/// A run that looks at the body of a message of this size fails, so the caller need not read more.
+pub const MESSAGE_BYTES_MAX: usize = 128 << 20;
 /// Maximum nesting of blocks. RFC 5228 §2.10.5 requires 15.
 pub const BLOCKS_MAX: usize = 32;
 /// Maximum nesting of tests. RFC 5228 §2.10.5 requires 15.

@@ -8,10 +8,7 @@ use message::decode::{CharsetDecoder as Charset, TransferEncoding, charset};
 use message::{Content, Limits, Mime, Span, html, parse};
 
 use crate::run::Run;
-use crate::{SieveError, text};
-
-/// Scripts see at most this many decoded octets of a part.
-pub(crate) const PART_BYTES_MAX: usize = 4 << 20;
+use crate::{MESSAGE_BYTES_MAX, SieveError};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -58,10 +55,10 @@ impl FlatPart {
         let mut value = String::new();
         TransferEncoding::named(self.mime.encoding.as_deref()).decode(self.body.of(octets), &mut |piece| {
             value.push_str(charset.push(piece, false));
-            value.len() < PART_BYTES_MAX
+            true
         });
         value.push_str(charset.push(b"", true));
-        text::cut(&value, PART_BYTES_MAX).to_owned()
+        value
     }
 
     /// Returns the decoded body, with markup removed if it is HTML.
@@ -77,6 +74,10 @@ impl Run<'_> {
         if let Some(parts) = &self.parts {
             return Ok(Arc::clone(parts));
         }
+        if self.mail.octets.len() >= MESSAGE_BYTES_MAX {
+            return Err(self.failure("the message is too large for a test of its body"));
+        }
+
         self.charge_scan(4 * self.mail.octets.len())?;
         let mut parts = Vec::new();
         flatten(parse(self.mail.octets, &Limits::default()).root, &mut parts);

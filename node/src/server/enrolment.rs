@@ -147,6 +147,7 @@ impl EnrolmentService {
             ca: node.node_tls.own_ca(),
             ca_key: None,
             former_keys: Default::default(),
+            former_rules: String::new(),
             site: Description::default(),
         };
         match role {
@@ -171,6 +172,7 @@ impl EnrolmentService {
                 self.admit_site(roster, name, *slot, applicant)?;
                 admission.site.sites = self.sites_for(roster, name);
                 admission.former_keys = roster.peers_keys.get(name).cloned().unwrap_or_default();
+                admission.former_rules = roster.peers_rules.get(name).cloned().unwrap_or_default();
             }
         }
         Ok(admission)
@@ -277,6 +279,7 @@ impl EnrolmentService {
             set_keys.extend(self.node.keys_lost_in_reset());
             return Ok(Description {
                 set_keys,
+                rules: crate::settings::peer_rules::for_peer(&self.node.roster.applied(), &peer),
                 sites: roster.map(|roster| self.sites_for(&roster, &peer.name)).unwrap_or_default(),
                 settings: settings::for_site(&self.node.roster.applied(), &self.node.config_file, &peer),
                 is_caller_unreachable: !self

@@ -218,6 +218,9 @@ impl Job for AskPeers {
                 if !told.set_keys.is_empty() {
                     roster.peers_keys.insert(name.clone(), told.set_keys.clone());
                 }
+                if !told.rules.is_empty() {
+                    roster.peers_rules.insert(name.clone(), told.rules.clone());
+                }
                 if told.is_caller_removed {
                     roster.removed_by.insert(name.clone());
                 } else {

@@ -64,6 +64,13 @@ service:
   annotations: {}
   loadBalancerSourceRanges: []
 
+# Who may reach the ports that are not for clients, as the `from` of a NetworkPolicy.
+allowedFrom:
+  # Your MTA. If this is empty, the pods of the release's namespace.
+  lmtp: []
+  # Prometheus and callers of the API, beside the pods of the release's namespace.
+  http: []
+
 edges:
   replicas: 0
   # Further keys of an edge's roost.toml.

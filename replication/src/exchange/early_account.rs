@@ -1,7 +1,7 @@
 //! Lets a peer's rename take a name whose account here is only the renamed user's early one.
 //!
 //! If the user database changes first, mail for the new name opens an account that no pattern may share. The rename
-//! merges it, but a peer must not reach a private account that way. So this site's own user database has to agree.
+//! merges or displaces it, but a peer must not reach a private account that way. So this site's own user database has to agree.
 
 use catalog::{AccountRecord, NamingCause};
 use model::user::UserName;
@@ -28,20 +28,18 @@ impl PeerPolicy {
     }
 }
 
-/// The key of the account that the record's last rename replaces, if the same command at this site would merge it.
+/// The key of the account that the record's last rename replaces, if this site's user database has followed the rename.
 async fn early_account(
     host: &dyn Host,
     record: &AccountRecord,
 ) -> Result<Option<UserName>, auth::Unavailable> {
-    let Some(NamingCause::Renamed { from, replaces, .. }) = record.namings.last().map(|naming| &naming.cause)
-    else {
-        return Ok(None);
-    };
+    let Some(naming) = record.namings.last() else { return Ok(None) };
+    let NamingCause::Renamed { from, .. } = &naming.cause else { return Ok(None) };
     let known = host.catalog().read().entry(&record.key).record;
     let holder = host.catalog().read().named(record.name()).record;
     if !known.exists()
         || known.name() != from
-        || holder.current() != *replaces
+        || !naming.replaces(&holder.current())
         || !holder.is_early_use_by(&known, time::unix_us())
     {
         return Ok(None);

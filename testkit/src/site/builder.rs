@@ -21,6 +21,7 @@ pub struct SiteBuilder<'a> {
     directory: Option<PathBuf>,
     users: &'a [&'a str],
     listeners: &'static [Listener],
+    has_sandbox: bool,
     adjust: Box<dyn Fn(&mut Machine) + 'a>,
     keys: Box<dyn Fn(&Machine) -> String + 'a>,
 }
@@ -32,6 +33,7 @@ impl<'a> SiteBuilder<'a> {
             directory: None,
             users: &[],
             listeners: &[Listener::Imap, Listener::Lmtp, Listener::Jmap, Listener::AdminHttp, Listener::Peer],
+            has_sandbox: true,
             adjust: Box::new(|_| ()),
             keys: Box::new(|_| String::new()),
         }
@@ -50,6 +52,11 @@ impl<'a> SiteBuilder<'a> {
     /// By default, nodes have IMAP, LMTP, JMAP, `admin_http` and `peer`.
     pub fn listeners(self, listeners: &'static [Listener]) -> Self {
         Self { listeners, ..self }
+    }
+
+    /// For releases that have none.
+    pub fn without_sandbox(self) -> Self {
+        Self { has_sandbox: false, ..self }
     }
 
     /// Changes each machine before it gets any file: its paths, its addresses, its binary or its environment.
@@ -151,7 +158,9 @@ impl<'a> SiteBuilder<'a> {
     }
 
     fn machine(&self, directory: &Path, site: char, id: usize) -> Machine {
-        let mut machine = Machine::new(&self.binary, &directory.join(format!("{site}{id}")), self.listeners);
+        let mut machine = Machine::new(&self.binary, directory, self.listeners);
+        machine.directory = directory.join(format!("{site}{id}"));
+        machine.sandbox_paths.take_if(|_| !self.has_sandbox);
         machine.site = site;
         machine.id = id;
         machine.paths.mail = format!("../mail-{site}").into();

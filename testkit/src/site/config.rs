@@ -51,9 +51,12 @@ impl Machine {
             };
         }
 
+        let confine = |paths| format!("sandbox = true\nsandbox_paths = {paths:?}\n");
+        let sandbox = self.sandbox_paths.as_ref().map(confine).unwrap_or_default();
+
         let Paths { state, admin_socket, mail, users, .. } = &self.paths;
         let own = format!(
-            "[node]\nid = {id}\nname = \"{name}\"\nstate_dir = {state:?}\nadmin_socket = {admin_socket:?}\n{run_as}\
+            "[node]\nid = {id}\nname = \"{name}\"\nstate_dir = {state:?}\nadmin_socket = {admin_socket:?}\n{run_as}{sandbox}\
              [mail]\nroot = {mail:?}\n[listen]\n{listen}\
              [auth]\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = {users:?}\n",
             id = self.id,

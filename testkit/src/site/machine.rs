@@ -2,6 +2,7 @@
 //!
 //! Invariant: dropping a machine kills its process group, before a temporary directory of its files is deleted.
 
+use std::cell::RefCell;
 use std::fs::{self, Permissions};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
@@ -27,6 +28,15 @@ pub enum Listener {
     Jmap,
     AdminHttp,
     Peer,
+}
+
+thread_local! {
+    static VOLUMES: RefCell<Vec<PathBuf>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Adds a directory to the sandbox of each machine that this thread makes from now on.
+pub fn attach_volumes(directory: &Path) {
+    VOLUMES.with_borrow_mut(|volumes| volumes.push(directory.to_owned()));
 }
 
 /// Where a node has its files. Each path is absolute, or relative to [`Machine::directory`].
@@ -89,6 +99,8 @@ pub struct Machine {
     /// More variables for [`Self::launch`].
     pub environment: Vec<(&'static str, String)>,
     pub log_span: LogSpan,
+    /// Where the sandbox lets the test have homes, stores and exports. With `None`, the configuration asks for no sandbox.
+    pub sandbox_paths: Option<Vec<PathBuf>>,
     // The process must end before its directory is deleted.
     process: Option<ServerProcess>,
     /// The last machine that has files in it deletes it.
@@ -118,6 +130,9 @@ impl Machine {
             peer: address(Listener::Peer),
             environment: Vec::new(),
             log_span: LogSpan::AllStarts,
+            sandbox_paths: Some(
+                VOLUMES.with_borrow(|volumes| [volumes, &[directory.to_owned()][..]].concat()),
+            ),
             process: None,
             temporary: None,
         }

@@ -29,7 +29,7 @@ use anyhow::{Context as _, Result, bail};
 pub use self::builder::SiteBuilder;
 pub use self::commands::{EXIT_TRY_AGAIN, PATIENCE, json_reply};
 pub use self::config::{PASSWORD, cluster_keys, member_keys, passwd_file, peer_keys};
-pub use self::machine::{Listener, LogSpan, Machine, Paths};
+pub use self::machine::{Listener, LogSpan, Machine, Paths, attach_volumes};
 pub use self::tokens::Role;
 use crate::process::tail_of;
 use crate::roost;

@@ -9,7 +9,7 @@ use auth::passdb::{Lookup, UserFields, UserRow, UserSource};
 use auth::variables::Template;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::http_service::{HttpRequest, HttpService, tls_config};
+use crate::http_service::{HttpRequest, HttpService, Transport};
 use crate::json::{self, JsonObject};
 use crate::settings::Settings;
 use crate::{ReadFile, SettingsError};
@@ -64,7 +64,7 @@ impl TokenTransport {
 impl TokenUsers {
     pub(crate) fn new(settings: &mut Settings, read: ReadFile<'_>) -> Result<Self, SettingsError> {
         use TokenTransport::{Form, Header, Url};
-        let tls = tls_config(settings, read)?;
+        let servers = Transport::read(settings, read)?;
         let own_urls = std::mem::take(&mut settings.urls);
         let default = if own_urls.is_empty() { ("auth", Header) } else { ("post", Form) };
         let transport = settings.choice(
@@ -72,8 +72,8 @@ impl TokenUsers {
             &[default, ("auth", Header), ("get", Url), ("post", Form), ("local", Form)],
         )?;
 
-        let mut service = |key| HttpService::new(settings.take(key).as_slice(), &tls);
-        let introspection = HttpService::new(&own_urls, &tls)?.or(service("introspection_url")?);
+        let mut service = |key| HttpService::new(settings.take(key).as_slice(), &servers);
+        let introspection = HttpService::new(&own_urls, &servers)?.or(service("introspection_url")?);
         let endpoints: Vec<_> = service("tokeninfo_url")?
             .zip(Some(Url))
             .into_iter()

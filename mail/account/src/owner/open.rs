@@ -171,7 +171,12 @@ impl Owner {
         }
         owner.skip_uids_of_original(now, is_new);
         owner.reconcile_store(now, is_new)?;
-        owner.warn_of_acl_files();
+        if !is_new
+            && let Err(refused) = owner.follow_acl_files(now).and_then(|()| owner.follow_script_files(now))
+        {
+            owner.check_healthy().map_err(|refused| OpenError::NotStored(refused.to_string()))?;
+            owner.log_failure("cannot read an edited ACL or script file of the former server", &refused);
+        }
         Ok(owner)
     }
 

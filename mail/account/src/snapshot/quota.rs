@@ -30,6 +30,8 @@ pub struct Quota {
     pub grace_bytes: u64,
     /// Mailboxes with their own rules.
     pub mailboxes: BTreeMap<MailboxName, MailboxAllowance>,
+    /// The error in a rule for the whole account. No mail is added until it is corrected.
+    pub invalid_rule: Option<String>,
 }
 
 /// How the account's limits apply to one mailbox.

@@ -39,6 +39,21 @@ fn an_early_account_is_merged_only_while_the_name_is_the_renamed_users() {
 }
 
 #[test]
+fn a_rename_ahead_of_the_user_database_merges_only_a_later_account() {
+    for (created_us, is_merged) in [(2, false), (4, true)] {
+        let [mut a, mut b]: [Table; 2] = Default::default();
+        commit(&mut b, create(&mut a, "ada", 1));
+        create(&mut b, "grace", created_us);
+
+        let mut renamed = rename(&mut a, "ada", "grace", 3);
+        renamed.precede_user_database();
+        commit(&mut b, renamed);
+        assert_eq!(matches!(&b.name_conflicts()[..], [NameConflict::Merge { .. }]), is_merged);
+        assert_eq!(b.name_conflicts().len(), 1);
+    }
+}
+
+#[test]
 fn an_older_account_that_a_rename_did_not_know_of_is_not_merged() {
     let [mut a, mut b]: [Table; 2] = Default::default();
     create(&mut b, "grace", 1);

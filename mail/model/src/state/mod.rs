@@ -492,6 +492,16 @@ impl AccountState {
         self.facts.metadata.get(key)?.get().as_deref()
     }
 
+    /// When a key of the account's metadata was last set or removed.
+    pub fn metadata_stamp(&self, key: &str) -> Option<Stamp> {
+        self.facts.metadata.get(key).map(Lww::stamp)
+    }
+
+    /// When a script was last activated, or all were deactivated.
+    pub fn activation_stamp(&self) -> Option<Stamp> {
+        self.facts.scripts.activation().map(Lww::stamp)
+    }
+
     /// The visible Sieve scripts, including conflict copies (conflict table row 36).
     pub fn scripts(&self) -> Vec<ShownScript> {
         self.facts.scripts.shown()

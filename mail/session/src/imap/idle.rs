@@ -102,7 +102,7 @@ impl Imap {
     pub(super) fn expired(&mut self) {
         if self.waiting.is_some() {
             if self.list_deadline().is_some_and(|until| self.now >= until) {
-                self.end_list();
+                self.skip_list_host();
             }
             return;
         }

@@ -305,6 +305,23 @@ fn list_stops_waiting_for_an_unresponsive_account() {
 }
 
 #[test]
+fn list_waits_for_each_account_and_fails_if_several_do_not_answer() {
+    let mut world = shared_by_bob("lr");
+    world.others.silent = true;
+    for user in ["bob", "carol", "dave"] {
+        check_in(&mut world, &format!("C: a SUBSCRIBE shared/{user}@example.org/Plans\nS: a OK Subscribed"));
+    }
+
+    check_in(&mut world, "C: b LIST \"\" shared/*/Plans");
+    for user in ["dave", "carol"] {
+        world.advance(std::time::Duration::from_secs(5));
+        check_in(&mut world, &format!("S: * LIST () \"/\" \"shared/{user}@example.org/Plans\""));
+    }
+    world.advance(std::time::Duration::from_secs(5));
+    check_in(&mut world, "S: b NO [UNAVAILABLE] ...");
+}
+
+#[test]
 fn a_list_that_times_out_leaves_the_selected_shared_mailbox_usable() {
     let mut world = shared_by_bob("lr");
     check_in(&mut world, "C: a SUBSCRIBE shared/bob@example.org/Plans\nS: a OK Subscribed");

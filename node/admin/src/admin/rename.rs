@@ -162,6 +162,10 @@ impl Rename<'_> {
             successor(from)?,
             time::unix_us(),
         );
+        if self.has_old_user().await? {
+            renamed.precede_user_database();
+        }
+
         // An account that was served under an alias frees its own name too.
         if ![from, to].contains(&record.name()) && !self.has_other_account(record).await {
             let replaces = record.current();
@@ -173,6 +177,11 @@ impl Rename<'_> {
             renamed.claim(from.clone(), renamed.named_at_us() - 1, cause);
         }
         services.lifecycle.commit(vec![renamed.into()]).await.map_err(AdminError::try_again)
+    }
+
+    async fn has_old_user(&self) -> Result<bool, AdminError> {
+        let found = self.services.auth.unresolved(self.from).await.map_err(AdminError::try_again)?;
+        Ok(found.is_some_and(|old| old.user == *self.from))
     }
 
     /// Whether `userdb_account` has given the account's own name to another person.
@@ -206,8 +215,7 @@ impl Rename<'_> {
 
         let other = services.directory.catalog.read().entry(&new.account);
         if new.user != *to || other.record.exists() || (has_witness && !other.is_deletion_pending()) {
-            let old_user = services.auth.unresolved(from).await.map_err(AdminError::try_again)?;
-            let has_old_user = old_user.is_some_and(|old| old.user == *from);
+            let has_old_user = self.has_old_user().await?;
             let has_new_user = services.auth.unresolved(to).await.map_err(AdminError::try_again)?.is_some();
             if !has_old_user
                 && has_new_user

@@ -91,6 +91,9 @@ pub struct Admission {
     /// Only for a site that takes the place of a lost one: the keys that were set there.
     #[serde(default)]
     pub former_keys: BTreeSet<String>,
+    /// For such a site: its [rules for its peers](crate::settings::peer_rules).
+    #[serde(default)]
+    pub former_rules: String,
     pub site: Description,
 }
 
@@ -108,6 +111,8 @@ pub struct Description {
     pub settings: BTreeMap<String, String>,
     /// For a peer site: the names of the keys that are set here.
     pub set_keys: BTreeSet<String>,
+    /// For a peer site: a copy of this site's [rules for its peers](crate::settings::peer_rules).
+    pub rules: String,
     /// For a peer site: the answering node has no link to it.
     pub is_caller_unreachable: bool,
     /// For a former peer site, which learns nothing else.

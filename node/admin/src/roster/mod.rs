@@ -42,6 +42,8 @@ pub struct Roster {
     pub removed_by: BTreeSet<String>,
     /// The names of the keys that each peer site has set, in case it is reset.
     pub peers_keys: BTreeMap<String, BTreeSet<String>>,
+    /// Each peer site's [rules for its peers](crate::settings::peer_rules), for the same case.
+    pub peers_rules: BTreeMap<String, String>,
     /// The keys that this site had set before it was reset, until its next `roost config apply`.
     pub former_keys: BTreeSet<String>,
     invitations: Vec<Invitation>,

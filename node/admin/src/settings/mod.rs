@@ -11,6 +11,7 @@ pub mod difference;
 pub mod history;
 pub mod keys;
 pub mod node_file;
+pub mod peer_rules;
 pub mod running;
 pub mod saved;
 pub mod scripts;

@@ -26,8 +26,6 @@ use crate::relay::outgoing::REDIRECT_FIELD;
 const CHUNK_BYTES: usize = 32 << 10;
 /// Maximum header size visible to scripts.
 const HEADER_BYTES_MAX: usize = 1 << 20;
-/// Maximum message size visible to scripts that test the body.
-const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Maximum total source size of the cached scripts.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
 /// Maximum memory for the regular expressions of the cached scripts.
@@ -226,7 +224,7 @@ impl SieveInput {
 
 /// Reads at least the message's header, and the body too if `with_body`, up to the limit visible to scripts.
 pub(super) fn read(message: &Spooled, with_body: bool) -> nfs_compat::Result<Vec<u8>> {
-    let bytes_max = if with_body { MESSAGE_BYTES_MAX } else { HEADER_BYTES_MAX };
+    let bytes_max = if with_body { sieve::MESSAGE_BYTES_MAX } else { HEADER_BYTES_MAX };
     let mut octets = Vec::new();
     while octets.len() < bytes_max {
         let piece = message.read(octets.len() as u64, CHUNK_BYTES)?;

@@ -1,5 +1,7 @@
 //! `roost convert` changes the format and encoding of an account's stored mail.
 
+use std::sync::Arc;
+
 use account::api::admin::{Conversion, ConversionProgress};
 use account::handle::AccountHandle;
 use auth::UserRecord;
@@ -15,6 +17,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::volume::io_pool::IoClass;
 
 /// Change the format, compression or encryption of stored mail
 ///
@@ -71,7 +74,13 @@ pub(crate) async fn run(context: &Context, args: &ConvertArgs) -> Result<Exit, A
     let turn = |record: UserRecord| {
         async move {
             let one = context.open(&record).await?;
-            Ok(Some(summarize(one.name(), convert(context, &one, wanted).await?)))
+            let progress = convert(context, &one, wanted).await?;
+            if context.running.services.spool.encoding().public_key.is_some() {
+                let account = Arc::clone(&one.account);
+                let remove = move || account.files().remove_dovecots_caches();
+                one.account.run_io(IoClass::Command, remove).await?.map_err(AdminError::try_again)?;
+            }
+            Ok(Some(summarize(one.name(), progress)))
         }
         .boxed()
     };

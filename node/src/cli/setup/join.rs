@@ -83,6 +83,10 @@ pub(crate) fn run(args: &JoinArgs, globals: &Globals) -> Result<Exit, AdminError
     if role != NodeRole::Full {
         draft.set_members(&admission.site.members);
     }
+    for (key, value) in crate::settings::peer_rules::restored(&admission.former_rules, &inviter.token.site) {
+        draft.set(&key, value);
+    }
+
     let config = draft.load()?;
     if let Some(scripts) = offer.scripts.clone() {
         let settings = draft.split_off_site(scripts);

@@ -186,6 +186,9 @@ pub(super) fn add_known_scripts(
 /// waits for its lease to end.
 async fn full_nodes(context: &AdminContext) -> Result<(Vec<NodeReport>, Vec<String>), AdminError> {
     let locking = &context.running.locking;
+    // A node that has only just joined must be among them.
+    locking.voter().read_barrier().await.map_err(AdminError::try_again)?;
+
     let until = time::now() + 2 * context.running.config.cluster.lease;
     loop {
         let nodes = CheckSite.run(context).await?.nodes.into_iter().filter(|node| !node.is_arbiter());

@@ -69,17 +69,28 @@ fn start_with_shared_maildir() -> Node {
 }
 
 #[test]
-fn verify_names_an_acl_file_that_was_edited_after_its_adoption() {
-    let node = start_with_shared_maildir();
-    assert!(command(&node, "acl get GRACE News").ok().contains(ADA));
-    command(&node, "verify GRACE").ok();
-
+fn an_edit_of_an_acl_file_revokes_once_and_grants_nothing() {
     let file = "mail/example.org/grace/Maildir/.News/dovecot-acl";
-    let found = eventually("the edit is later than the adoption", || {
-        node.write(file, "user=alan@example.org lr\n");
-        Some(command(&node, "verify GRACE")).filter(|verified| verified.code != 0)
-    });
-    assert!(found.stdout.contains("dovecot-acl was edited"), "{found:?}");
+    let select = format!("SELECT shared/{GRACE}/News");
+    for edit in [String::new(), format!("user={ADA} l\n"), format!("user={ADA} lr\n-user={ADA} r\n")] {
+        let node = start_with_shared_maildir();
+        assert!(command(&node, "acl get GRACE News").ok().contains(ADA));
+        command(&node, "verify GRACE").ok();
+        let mut ada = Session::login(&node.imap());
+        ada.request(&select);
+
+        eventually("the edit is later than the adoption", || {
+            node.write(file, &format!("{edit}user=alan@example.org lr\n"));
+            ada.try_request(&select).err()
+        });
+        assert!(!command(&node, "acl get GRACE News").ok().contains("alan"));
+        assert!(command(&node, "verify GRACE").stdout.contains("dovecot-acl was edited"));
+
+        command(&node, "acl set GRACE News user=eve@example.org lookup").ok();
+        command(&node, "verify GRACE");
+        command(&node, "search GRACE mailbox News all").ok();
+        assert!(command(&node, "acl get GRACE News").ok().contains("eve"));
+    }
 }
 
 #[test]

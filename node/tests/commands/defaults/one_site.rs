@@ -1,6 +1,6 @@
 //! Mail that the built-in defaults keep, and requests that they refuse.
 
-use crate::fixtures::node::{ADA, CliOutput, GRACE, Node};
+use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, eventually};
 
 fn check_config(node: &Node) -> CliOutput {
     node.roost(&["config", "check", node.path("roost.toml").to_str().unwrap()])
@@ -126,4 +126,77 @@ fn an_undo_leaves_out_what_the_operator_has_expunged() {
     assert_eq!(node.inbox_subjects(ADA), ["wanted"]);
     node.roost(&["undo", ADA, "--since", "1h", "--include-operator"]).ok();
     assert_eq!(node.inbox_count(ADA), 2);
+}
+
+#[test]
+fn a_script_file_that_has_changed_since_its_adoption_is_imported() {
+    let home = "mail/example.org/ada";
+    let filing = |mailbox: &str| {
+        format!("require ['fileinto', 'mailbox']; fileinto :create '{mailbox}';").replace('\'', "\"")
+    };
+    for first in [Some(filing("Old")), None] {
+        let mut node = Node::start();
+        node.stop();
+        node.write(&format!("{home}/Maildir/cur/1.old:2,"), "Subject: old\n\n");
+        first.iter().for_each(|script| node.write(&format!("{home}/.dovecot.sieve"), script));
+        node.take_ownership("mail");
+        node.start_again();
+        node.deliver_to(ADA, "first");
+
+        node.stop();
+        node.write(&format!("{home}/.dovecot.sieve"), &filing("New"));
+        node.start_again();
+        node.deliver_to(ADA, "second");
+        assert_eq!(node.count_in("New"), 1);
+
+        put_script(&node, ADA, &filing("Own")).ok();
+        node.restart_adding("");
+        node.deliver_to(ADA, "third");
+        assert_eq!(["New", "Own"].map(|mailbox| node.count_in(mailbox)), [1, 1]);
+    }
+}
+
+#[test]
+fn a_body_test_reads_all_of_a_large_message() {
+    let node = Node::start();
+    put_script(
+        &node,
+        ADA,
+        "require [\"body\", \"reject\"]; if body :contains \"needle\" { reject \"found\"; }",
+    )
+    .ok();
+    let message = format!("Subject: long\n\n{}needle\n", "hay, and nothing but hay\n".repeat(400_000));
+    let delivered = node.roost_with(&["deliver", "-e", "-d", ADA], message.as_bytes());
+    assert!(delivered.stderr.contains("found"), "{delivered:?}");
+}
+
+#[test]
+fn an_invalid_quota_defers_new_mail_until_it_is_corrected() {
+    let node = Node::start();
+    let set_rule =
+        |rule: &str| node.set_users(format!("{ADA}:{{PLAIN}}secret::::::userdb_quota_rule={rule}\n"));
+    node.deliver_to(ADA, "first");
+
+    set_rule("*:storage=1Gigabyte");
+    assert!(node.deliver_to(ADA, "second").starts_with("451 "));
+    assert_eq!(node.inbox_subjects(ADA), ["first"]);
+    eventually("the verdict names the rule", || {
+        node.deliver_to(ADA, "second");
+        node.roost(&["check"]).stdout.contains("1Gigabyte").then_some(())
+    });
+
+    set_rule("*:storage=1G");
+    assert!(node.deliver_to(ADA, "second").starts_with("250 "));
+}
+
+#[test]
+fn a_web_service_on_another_host_gets_no_password_in_clear() {
+    for driver in ["driver = 'http'", "driver = 'oauth2'\naudience = 'mail'"] {
+        let entry = format!("[[auth.passdb]]\n{driver}\nurl = 'http://panel.invalid/login'\n");
+        let node = Node::prepare().with_sections(&entry);
+        assert!(check_config(&node).fails(78).contains("in plain text"));
+
+        node.add_sections("settings.tls = false\n");
+        assert!(!check_config(&node).stderr.contains("in plain text"));
+    }
 }

@@ -100,7 +100,7 @@ impl Postfix {
             data.display(),
             etc.display(),
         );
-        write_file(&etc, "main.cf", &(own + block("/etc/postfix/main.cf")));
+        write_file(&etc, "main.cf", &format!("{}{own}", block("/etc/postfix/main.cf")));
 
         let postfix = Self { etc };
         succeed(&mut postfix.command("start"));
@@ -138,6 +138,11 @@ fn the_documented_postfix_works_in_debians_chroot() {
     let postfix = Postfix::start(&mut node, address, &restrictions);
     let etc = &postfix.etc;
     check_mta(&node, address);
+    for (sender, code) in [("Ada+lists@example.org", "250"), ("grace@example.org", "553")] {
+        let lines =
+            [&format!("AUTH PLAIN {PLAIN}"), &format!("MAIL FROM:<{sender}>"), "RCPT TO:<ada@example.org>"];
+        assert!(smtp(address, &lines).starts_with(code), "{sender}");
+    }
 
     // Switch to the documented pipe transport. The mail user may be unable to reach the build directory.
     std::fs::copy(crate::fixtures::node::ROOST, node.path("roost")).unwrap();

@@ -128,6 +128,39 @@ fn a_lost_site_does_not_start_empty_and_joins_again() {
 }
 
 #[test]
+fn a_site_that_joins_anew_has_its_former_modes_and_restrictions() {
+    let mut a = Machine::initialized(None);
+    a.configure(
+        "[[replication.site]]\nname = 'b'\nslot = 5\nmode = 'async'\ndirection = 'send'\nusers = ['*', '!grace@*']\n\
+         [[replication.accounts]]\nusers = ['grace@*']\nmode = 'semi-require'",
+    );
+    a.start();
+    let b = a.invite("site b");
+    a.deliver("one");
+    b.waits_for(&["one"]);
+    eventually("site b has a copy of the rules", || {
+        let versions = std::fs::read_dir(b.path("mail/.roost/roster")).ok()?;
+        let mut texts = versions.filter_map(|file| std::fs::read_to_string(file.ok()?.path()).ok());
+        texts.any(|text| text.contains("semi-require")).then_some(())
+    });
+
+    a.kill();
+    b.verdict(1, "site a is cut off");
+    let again = Machine::blank();
+    let root = again.path("mail");
+    again.set_up(&["join", &b.token("site a"), "--mail-root", root.to_str().unwrap()], "site").ok();
+    let again = again.started();
+    again.waits_for(&["one"]);
+
+    let settings: toml::Table = again.roost("config export").ok().parse().unwrap();
+    let rules = &settings["replication"];
+    assert_eq!(rules["site"][0]["mode"].as_str(), Some("async"));
+    assert_eq!(rules["site"][0]["users"], vec!["*", "!grace@*"].into());
+    assert_eq!(rules["accounts"][0]["mode"].as_str(), Some("semi-require"));
+    again.verdict(1, "lacks its former replication.site.direction");
+}
+
+#[test]
 fn the_verdict_names_a_setting_in_which_the_sites_differ() {
     let keys =
         |node: &site::Machine| if node.site == 'b' { "[acl]\nprivate_seen = true" } else { "" }.to_owned();

@@ -101,7 +101,7 @@ fn a_user_with_a_uid_owns_the_store_and_the_scripts_under_the_sandbox() {
     let Some(node) = has_root().then(Node::prepare) else { return };
     shell(&node, "mkdir home sieve && install -d -m 700 -o 61001 home/ada sieve/ada");
     node.write("users", &format!("{ADA}:{{PLAIN}}secret:61001:61001::@DIR@/home/ada::\n"));
-    node.edit_config("[node]\n", &format!("[node]\nsandbox_paths = [{:?}]\n", node.path("home")));
+    node.set_sandbox(&format!("sandbox_paths = [{:?}]", node.path("home")));
     let scripts = node.path("sieve/%n").display().to_string();
     let personal = format!("[sieve]\npersonal = \"file:{scripts}/all;active={scripts}/active\"\n");
     let node = node.with_mail("owner = \"userdb\"").with_sections(&personal).started();

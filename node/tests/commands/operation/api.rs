@@ -23,7 +23,7 @@ impl Api {
         let address = testkit::reserve_port();
         node.write("token", &format!("\u{feff}{ADMIN}\r\n"));
         node.edit_config("[listen]", &format!("[listen]\nadmin_http = \"{address}\""));
-        node.edit_config("[node]", "[node]\nsandbox = true");
+        node.set_sandbox("sandbox = true");
         let sections = format!(
             "{TO_DIRECTORY}[api]\ntls = true\ntokens = [{{ name = 'panel', token = 'file:token', scope = 'admin' }}, \
              {{ name = 'watch', token = '{READER}', scope = 'read' }}]"

@@ -82,7 +82,7 @@ fn a_sandboxed_node_reports_certificates_and_broken_accounts_as_text() {
     };
     renew("1", 3);
     node.edit_config("[listen]", &format!("[listen]\nadmin_http = \"{address}\""));
-    node.edit_config("[node]", "[node]\nsandbox = true");
+    node.set_sandbox("sandbox = true");
     node.set_users(format!("{ADA}:{{PLAIN}}x::::/dev/null/<script>alert(1)\n"));
     let sections = format!(
         "[metrics]\ntoken = 'password'\n[tls]\ncertificate = {:?}\nkey = {:?}",

@@ -18,10 +18,12 @@ fn a_sandboxed_node_reaches_only_its_paths_and_its_programs_still_run() {
     node.write("bin/copy", &format!("#!/bin/sh\ncat >> {outside}/copies\n"));
     node.write("rules", r#"require ["vnd.dovecot.pipe", "copy"]; pipe :copy "copy";"#);
     node.set_users(format!("{ADA}:{{PLAIN}}secret\n{GRACE}:{{PLAIN}}x::::{outside}/grace\n"));
+    node.set_sandbox("");
     node.restart_adding("[lua]\nscript = \"hooks.lua\"\n[sieve]\npipe_dir = \"bin\"\nbefore = \"rules\"");
     assert_eq!((&*login(&node, ADA, "secret"), deliver(&node, GRACE, "default")), ("OK", 250));
 
-    node.restart_with("[node]", "[node]\nsandbox = true");
+    node.set_sandbox("sandbox = true");
+    node.restart_adding("");
     assert_ne!(login(&node, ADA, "secret"), "OK");
     assert_eq!([GRACE, ADA].map(|user| deliver(&node, user, "confined")), [451, 250]);
     assert!(other.read("run/copies").contains("confined"));
@@ -48,7 +50,8 @@ fn a_sandboxed_node_reaches_only_its_paths_and_its_programs_still_run() {
 
 /// A node with the sandbox, whose passwd-file is elsewhere. It is not started.
 fn with_users_at(file: &std::path::Path) -> Node {
-    let node = Node::prepare().with_edit("[node]", "[node]\nsandbox = true");
+    let node = Node::prepare();
+    node.set_sandbox("sandbox = true");
     node.with_edit("path = \"users\"", &format!("path = {file:?}"))
 }
 
@@ -102,7 +105,7 @@ fn a_sandboxed_node_finds_the_users_of_any_nss_module() {
     node.write("nsswitch.conf", "passwd: systemd files\ngroup: files\n");
     node.write("pam.d/roost", "auth required pam_permit.so\naccount required pam_permit.so\n");
     node.write("userdb/lin.user", r#"{"userName": "lin", "uid": 4711, "gid": 4711}"#);
-    node.edit_config("[node]", "[node]\nsandbox = true");
+    node.set_sandbox("sandbox = true");
     node.edit_config("[mail]", "[mail]\naccount_dir = \"{user}\"");
     node.edit_config("\"passwd-file\"\npath = \"users\"", "\"pam\"");
 
@@ -131,7 +134,8 @@ fn the_packaged_unit_lets_a_program_run_a_setgid_file() {
     }
     node.write("bin/report", "#!/bin/sh\n@DIR@/id -g > @DIR@/run/group\n");
     node.write("rules", r#"require ["vnd.dovecot.pipe", "copy"]; pipe :copy "report";"#);
-    node.edit_config("[node]", "[sieve]\npipe_dir = \"bin\"\nbefore = \"rules\"\n[node]\nsandbox = true");
+    node.set_sandbox("sandbox = true");
+    node.add_sections("[sieve]\npipe_dir = \"bin\"\nbefore = \"rules\"");
 
     let mut setpriv = Command::new("setpriv");
     let unit = std::fs::read_to_string(format!("{}/packaging/roost.service", super::ROOT)).unwrap();

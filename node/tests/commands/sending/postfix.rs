@@ -205,3 +205,29 @@ fn a_message_arrives_as_it_does_through_postfix_alone() {
     assert_eq!(submitted, direct, "{bodies:?}");
     assert!(direct.iter().all(|message| message["body"].as_str().unwrap().contains("end")), "{direct:?}");
 }
+
+#[test]
+fn the_postfix_of_the_compose_file_lets_a_user_send_only_as_herself() {
+    if !Postfix::can_start() {
+        return testkit::skip("Postfix, or root to start it, is missing");
+    }
+    let image = include_str!("../../../../packaging/compose/single/postfix/Containerfile");
+    let of_port = image.split_whitespace().filter_map(|word| word.strip_prefix("10025/inet/"));
+    let maps = image.split('\'').filter(|quoted| quoted.starts_with("smtpd_sender_login_maps"));
+    let settings: Vec<&str> = ["smtpd_sasl_type=cyrus", "smtpd_sender_restrictions="]
+        .into_iter()
+        .chain(of_port)
+        .chain(maps)
+        .collect();
+
+    let address = testkit::reserve_port();
+    let mut sender = Sender::prepare(&format!("to = ['{address}']\nxclient = true"));
+    sender.node.start_again();
+    let _postfix = Postfix::start(&mut sender.node, address, &(settings.join("\n") + "\n"));
+
+    let mut smtp = Smtp::connect(sender.submission);
+    assert_eq!(smtp.authenticate(ADA, "secret"), 235);
+    assert_eq!(smtp.send_to(GRACE, "Subject: one\r\n"), 250);
+    smtp.say(&format!("MAIL FROM:<{GRACE}>"));
+    assert_eq!(smtp.code(&format!("RCPT TO:<{ADA}>")), 553);
+}

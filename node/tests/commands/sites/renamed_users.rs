@@ -170,3 +170,22 @@ fn a_standby_merges_the_account_that_an_early_login_has_made_for_a_name_outside_
     b.roost(&["account", "relocate", "-A"]).ok();
     assert_eq!(b.roost(&["account", "list", "--json"]).json().as_array().unwrap().len(), 1);
 }
+
+#[test]
+fn another_persons_new_account_at_the_peer_is_kept_apart_from_a_renamed_one() {
+    let shared = "users = ['ada@*']\n";
+    let Pair { a, b, _pki } = pair([("", shared), ("", shared)]);
+    deliver(&a, ADA, "for Ada");
+    await_count(&b, ADA, 1);
+    deliver(&b, GRACE, "for Grace");
+
+    a.roost(&["account", "rename", ADA, GRACE]).ok();
+    set_users([&a, &b], &[GRACE]);
+    let kept = eventually("site b keeps the account", || {
+        let listed = b.roost(&["account", "list"]).ok();
+        listed.split_whitespace().find(|word| word.contains("~kept-")).map(str::to_owned)
+    });
+
+    assert_eq!(b.inbox_subjects(&kept), ["for Grace"]);
+    assert_eq!([&a, &b].map(|site| site.inbox_subjects(GRACE)), [["for Ada"]; 2]);
+}

@@ -75,8 +75,12 @@ fn convert_encrypts_old_mail_and_rotates_keys_and_a_missing_key_loses_nothing() 
         let convert =
             |node: &Node| node.roost(&["convert", ADA, "--to", format, "--json"]).json()["converted"].clone();
         configure(&mut node, &old);
+        let store = if format == "maildir" { "Maildir" } else { "mdbox" };
+        let cache = format!("mail/example.org/ada/{store}/dovecot.index.cache");
+        node.write(&cache, "Subject: in clear");
         assert_eq!([convert(&node), convert(&node)], [4, 0]);
         assert_no_clear_text(&node);
+        assert!(!node.path(&cache).exists());
         node.restart_with(&old, &new);
         let mut client = Session::login(&imap(&node));
         assert!(client.request("SELECT INBOX").contains("2 EXISTS"));

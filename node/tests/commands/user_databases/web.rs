@@ -155,7 +155,8 @@ fn a_sandboxed_node_reads_its_directory_of_signing_keys() {
     let mut node = node_with(&format!(
         "driver = \"oauth2\"\naudience = '*'\nsettings.local_validation_key_dict = {dict:?}"
     ));
-    node.restart_with("[node]", "[node]\nsandbox = true");
+    node.set_sandbox("sandbox = true");
+    node.restart_adding("");
 
     for (is_verified, result) in [(true, "OK"), (false, REFUSED)] {
         let claims = json!({ "email": GRACE, "email_verified": is_verified, "exp": u32::MAX });

@@ -40,6 +40,8 @@ listen:
   {{- range .Values.protocols }}
   {{ . }}: ["{{ $.Values.listenAddress }}:{{ (get $ports .).pod }}"]
   {{- end }}
+api:
+  tls: true
 metrics:
   token: file:/secrets/tokens/metrics
 cluster:
@@ -77,7 +79,6 @@ replication:
     {{- end }}
   {{- end }}
 api:
-  tls: false
   tokens:
     - {name: chart, scope: admin, token: "file:/secrets/tokens/admin"}
     {{- range dig "api" "tokens" list .Values.config }}

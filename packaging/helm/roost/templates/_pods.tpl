@@ -59,16 +59,16 @@ affinity:
 {{/* Takes the path of the readiness probe. */}}
 {{- define "roost.probes" -}}
 startupProbe:
-  httpGet: {path: /healthz, port: http}
+  httpGet: {path: /healthz, port: http, scheme: HTTPS}
   periodSeconds: 2
   failureThreshold: 150
 # A lost majority must not restart the pods.
 livenessProbe:
-  httpGet: {path: /healthz, port: http}
+  httpGet: {path: /healthz, port: http, scheme: HTTPS}
   timeoutSeconds: 10
   failureThreshold: 6
 readinessProbe:
-  httpGet: {path: {{ quote . }}, port: http}
+  httpGet: {path: {{ quote . }}, port: http, scheme: HTTPS}
   periodSeconds: 2
   timeoutSeconds: 6
 lifecycle:

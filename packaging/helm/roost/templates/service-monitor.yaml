@@ -12,6 +12,9 @@ spec:
       {{- include "roost.selector" (list . "metrics") | nindent 6 }}
   endpoints:
     - port: http
+      scheme: https
+      # No certificate names a pod's address.
+      tlsConfig: {insecureSkipVerify: true}
       interval: {{ .Values.serviceMonitor.interval }}
       authorization:
         credentials: {name: {{ include "roost.tokenSecret" . }}, key: metrics}

@@ -65,7 +65,7 @@ impl LeftOutCheck {
         strays.extend(search.run(fs));
 
         let problem = |Stray { path, why }| Problem::LeftOut { file: path.display().to_string(), why };
-        let edited = acl_files::edited(&self.setup, shown).into_iter();
+        let edited = acl_files::with_new_grants(&self.setup, shown).into_iter();
         let edited = edited.map(|file| Problem::AclFile { file: file.display().to_string() });
         strays.into_iter().map(problem).chain(edited).collect()
     }

@@ -77,7 +77,7 @@ pub enum Problem {
     Journal { what: String },
     /// A file or directory may hold mail that the account lacks.
     LeftOut { file: String, why: String },
-    /// A `dovecot-acl` file was edited after its adoption.
+    /// A `dovecot-acl` file has got new grants after its adoption.
     AclFile { file: String },
 }
 

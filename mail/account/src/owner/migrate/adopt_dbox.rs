@@ -30,7 +30,7 @@ use crate::owner::recovery::journal_loss::is_unrecorded;
 use crate::reader::failures::is_damage;
 
 /// Account metadata key that is set until the legacy store is fully in the journal.
-const ADOPTING_STORE: &str = "/private/vendor/roost/inheriting";
+pub(super) const ADOPTING_STORE: &str = "/private/vendor/roost/inheriting";
 /// The value of that key if the account had a journal before.
 const AFTER_LOSS: &[u8] = b"after a loss";
 /// Messages adopted in one commit.

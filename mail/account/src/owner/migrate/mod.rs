@@ -10,3 +10,4 @@ mod mbox;
 mod mbox_fingerprints;
 pub(crate) mod on_demand;
 mod prepared;
+mod script_files;

@@ -8,7 +8,7 @@
 //! - An entry follows its user, and not the name ([`crate::snapshot::user_history`]).
 //! - This module does not authorize the caller. [`crate::access`] has already done so.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::rights::{AccessList, Rights};
 use model::{MailboxId, MailboxName, Op, Stamp};
@@ -110,6 +110,25 @@ impl Owner {
         let stamp = self.stamp(now);
         for (identifier, rights) in list {
             self.issue_rights(stamp, mailbox, &identifier, rights);
+        }
+    }
+
+    /// Takes away the rights that `limit` does not grant, and adds its denials.
+    pub(crate) fn narrow_access(&mut self, now: Now, mailbox: MailboxId, limit: &LegacyAcl) {
+        let listed =
+            limit.list(&self.setup.user).into_iter().map(|(name, rights)| (name.to_string(), rights));
+        let listed: BTreeMap<String, Rights> = listed.filter(|(name, _)| is_identifier(name)).collect();
+        let present = self.granted(mailbox);
+        let stamp = self.stamp(now);
+
+        for identifier in present.keys().chain(listed.keys()).collect::<BTreeSet<_>>() {
+            let [has, lists] =
+                [&present, &listed].map(|all| all.get(identifier).copied().unwrap_or_default());
+            let rights =
+                if identifier.starts_with('-') { has | lists } else { has.without(has.without(lists)) };
+            if rights != has {
+                self.issue_rights(stamp, mailbox, identifier, rights);
+            }
         }
     }
 

@@ -21,9 +21,13 @@ impl Owner {
         is_delivered: bool,
     ) -> Result<(), Refused> {
         let quota = self.setup.quota.current();
+        if let Some(error) = &quota.invalid_rule {
+            return Err(Refused::Unavailable(format!("the user database has an invalid quota: {error}")));
+        }
         if !quota.is_limited() {
             return Ok(());
         }
+
         let builder = &mut self.image.view_builder;
         let state = &self.image.state;
         let mut used = builder.used();

@@ -8,17 +8,12 @@
 //! - The active script cannot be deleted (RFC 5804 §2.10). It can go missing only through concurrent changes
 //!   at two sites.
 
-use std::sync::Arc;
-
 use model::{Op, Stamp};
-use nfs_compat::ErrorKind;
-use store::dovecot::legacy_scripts;
 
 use crate::api::now::Now;
-use crate::api::scripts::{EditScript, SCRIPT_BYTES_MAX, ScriptRefused};
+use crate::api::scripts::{EditScript, ScriptRefused};
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
-use crate::owner::ops::append::refused_by_disk;
 use crate::snapshot::scripts::{SCRIPT_NAME_BYTES_MAX, ScriptName, ScriptNameError, Scripts};
 
 pub use model::state::ShownScript;
@@ -95,55 +90,7 @@ impl Owner {
         self.issue(stamp, Op::ScriptDelete { name, observed });
     }
 
-    /// Adopts Pigeonhole's scripts. This uses a single commit, because it is not
-    /// repeated for an existing account. Two sites that find the same scripts get the same result (R-ID2).
-    pub(crate) fn adopt_scripts(&mut self, now: Now) -> Result<(), Refused> {
-        let fs = Arc::clone(&self.setup.fs);
-        let legacy = match legacy_scripts(&*fs, self.setup.home.scripts()) {
-            // The files belong to another system user.
-            Err(error) if error.kind == ErrorKind::NotPermitted => {
-                self.report_skipped(&error.path, &error.source, "the scripts of the former server");
-                return Ok(());
-            }
-            legacy => legacy.map_err(|error| refused_by_disk(&error))?,
-        };
-
-        for path in &legacy.passed_over {
-            self.report_skipped(path, "it is a link or not a regular file", "a script of the former server");
-        }
-        if legacy.scripts.is_empty() {
-            return Ok(());
-        }
-
-        let modseq = self.stamp(now).into();
-        for (name, path) in legacy.scripts {
-            let text = match fs.read(&path, SCRIPT_BYTES_MAX as u64 + 1) {
-                // The file belongs to another system user, or was just deleted.
-                Err(error) if error.kind == ErrorKind::NotPermitted || error.is_not_found() => {
-                    self.report_skipped(&path, &error.source, "a script of the former server");
-                    continue;
-                }
-                text => text.map_err(|error| refused_by_disk(&error))?,
-            };
-
-            let known = Scripts::of(&self.image.state);
-            let room = ScriptName::new(&name).map_err(ScriptRefused::Name);
-            if let Err(why) = room.and_then(|name| known.check_limits(&name, text.len() as u64)) {
-                self.report_skipped(&path, why, "a script of the former server");
-                continue;
-            }
-            self.issue_at(Stamp::ZERO, modseq, Op::ScriptPut { name, text, observed: None });
-        }
-
-        let active = legacy.active.filter(|name| Scripts::of(&self.image.state).get(name).is_some());
-        if active.is_some() {
-            self.issue_at(Stamp::ZERO, modseq, Op::ScriptActivate { name: active });
-        }
-        self.finish_batch(now, Vec::new());
-        self.check_healthy()
-    }
-
-    fn put_script(&mut self, stamp: Stamp, name: &str, text: &[u8], observed: Option<Stamp>) {
+    pub(crate) fn put_script(&mut self, stamp: Stamp, name: &str, text: &[u8], observed: Option<Stamp>) {
         self.note_replaced(stamp, name, observed);
         self.issue(stamp, Op::ScriptPut { name: name.to_owned(), text: text.to_owned(), observed });
     }

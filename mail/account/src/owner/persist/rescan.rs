@@ -91,6 +91,7 @@ impl Owner {
                 return Err(Refused::MailboxGone);
             }
             Some(id) => {
+                self.follow_acl_file(now, id)?;
                 self.rescan_mailbox(now, id, false)?;
                 if std::mem::take(&mut self.scan.removed_externally) {
                     // Find where another program moved the files now, before a power failure can make their
@@ -100,6 +101,7 @@ impl Owner {
             }
             None => {
                 self.repair_directories(now)?;
+                self.follow_acl_files(now)?;
                 self.rescan_all(now, false)?;
             }
         }

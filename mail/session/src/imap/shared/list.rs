@@ -10,25 +10,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::access::PublicNamespace;
-use codec::imap::{Body, Tag};
+use codec::imap::{Body, Code, Tag};
 use model::MailboxName;
 
-use super::{ForwardKind, ForwardedCommand, HOSTS_MAX, SharedAccount};
+use super::{ForwardKind, ForwardedCommand, SharedAccount};
 use crate::imap::list::PendingList;
 use crate::imap::updates::UpdateMode;
-use crate::imap::{CommandState, Imap, Modes, RunningCommand, ok};
+use crate::imap::{CommandState, Imap, Modes, RunningCommand, no, ok};
 use crate::{CloseReason, SharedRole, SharedSession};
 
-/// Total time that a LIST waits for other accounts.
+/// How long a LIST waits for one account. Its subscribed mailboxes then stand in for it.
 const LIST_WAIT: Duration = Duration::from_secs(5);
-/// Maximum accounts that one LIST queries. Mailboxes of the rest are listed from the subscriptions.
-const LIST_HOSTS_MAX: usize = 1000;
+/// A LIST fails when it has waited in vain for this many accounts.
+const LIST_TIMEOUTS_MAX: u8 = 3;
+/// Maximum accounts that one LIST queries.
+const LIST_HOSTS_MAX: usize = 10_000;
 
 pub(in crate::imap) struct ForwardedList {
     /// The accounts that have not been asked yet.
     rest: Vec<SharedAccount>,
     listing: Box<PendingList>,
     until: Instant,
+    timeouts: u8,
 }
 
 impl Imap {
@@ -54,23 +57,18 @@ impl Imap {
     pub(in crate::imap) fn list_shared(
         &mut self,
         tag: &Tag,
-        mut hosts: Vec<SharedAccount>,
+        hosts: Vec<SharedAccount>,
         listing: Box<PendingList>,
     ) {
-        // Accounts are queried from the end. Those that the subscriptions could stand in for come last.
-        if hosts.len() > HOSTS_MAX
-            && let Some(user) = &self.user
-        {
-            let subscribed: BTreeSet<_> =
-                user.snapshot.subscriptions.iter().filter_map(|name| self.host_of(name)).collect();
-            hosts.sort_by_key(|host| !subscribed.contains(host));
-            let excess: Vec<_> = hosts.drain(..hosts.len().saturating_sub(LIST_HOSTS_MAX)).collect();
-            self.list_known(&excess, &listing);
+        if hosts.len() > LIST_HOSTS_MAX {
+            let why =
+                format!("One LIST covers at most {LIST_HOSTS_MAX} other accounts, use a narrower pattern");
+            return self.finish(tag, no(Code::Limit, why), UpdateMode::Any);
         }
-        self.list_next(tag, ForwardedList { rest: hosts, listing, until: self.now + LIST_WAIT });
+        self.list_next(tag, ForwardedList { rest: hosts, listing, until: self.now, timeouts: 0 });
     }
 
-    /// The time at which a running LIST stops waiting for other accounts.
+    /// The time at which a running LIST stops waiting for an account.
     pub(in crate::imap) fn list_deadline(&self) -> Option<Instant> {
         let Some(CommandState::Forwarded(forwarded)) = self.running.as_deref().map(|running| &running.what)
         else {
@@ -79,8 +77,8 @@ impl Imap {
         if let ForwardKind::List(list) = &forwarded.kind { Some(list.until) } else { None }
     }
 
-    /// Completes a LIST that timed out. The remaining accounts are listed from the subscriptions.
-    pub(in crate::imap) fn end_list(&mut self) {
+    /// Goes on with a LIST whose present account has not answered in time.
+    pub(in crate::imap) fn skip_list_host(&mut self) {
         self.waiting = None;
         let Some(RunningCommand { tag, what: CommandState::Forwarded(forwarded), .. }) =
             self.running.take().map(|running| *running)
@@ -94,12 +92,14 @@ impl Imap {
             return self.end(CloseReason::Failed("shared LIST timed out mid-response".into()));
         }
 
-        self.end_list_session(&host);
-        if let ForwardKind::List(ForwardedList { mut rest, listing, .. }) = kind {
-            rest.push(host);
-            self.list_known(&rest, &listing);
+        let ForwardKind::List(mut list) = kind else { return };
+        list.timeouts += 1;
+        if list.timeouts < LIST_TIMEOUTS_MAX {
+            return self.host_not_listed(&tag, &host, list);
         }
-        self.finish(&tag, ok("List completed"), UpdateMode::Any);
+
+        self.end_list_session(&host);
+        self.finish(&tag, no(Code::Unavailable, "Shared mailboxes cannot be listed now"), UpdateMode::Any);
     }
 
     pub(super) fn host_listed(&mut self, tag: &Tag, host: &SharedAccount, list: ForwardedList) {
@@ -125,6 +125,7 @@ impl Imap {
         };
         self.out.request(SharedRole::List.request(user.begin_at(&host, Modes::default())));
 
+        list.until = self.now + LIST_WAIT;
         let body = Body::List(list.listing.command.clone());
         let state = self.send_command(tag, host, body, ForwardKind::List(list));
         self.suspend(tag.clone(), "LIST", state);

@@ -8,6 +8,7 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName, NameError};
@@ -312,11 +313,25 @@ pub(super) fn create(
     Ok(directory)
 }
 
-/// The mailbox's `dovecot-acl`, if it is newer than the id that the directory got at its adoption.
-pub fn edited_acl_file(fs: &dyn Fs, directory: &Path) -> Option<PathBuf> {
-    let file = directory.join(crate::dovecot::acl::FILE);
-    let edited = fs.metadata(&file).ok()?.modified;
-    (edited > fs.metadata(&directory.join(ID_FILE)).ok()?.modified).then_some(file)
+/// A mailbox's `dovecot-acl` that was edited after the adoption. The time of the directory's id tells.
+pub struct EditedAclFile {
+    pub path: PathBuf,
+    /// Whether [`Self::mark_seen`] has been called since the edit.
+    pub is_seen: bool,
+    modified: SystemTime,
+}
+
+impl EditedAclFile {
+    pub fn find(fs: &dyn Fs, directory: &Path) -> Option<Self> {
+        let path = directory.join(crate::dovecot::acl::FILE);
+        let modified = fs.metadata(&path).ok()?.modified;
+        let adopted = fs.metadata(&directory.join(ID_FILE)).ok()?.modified;
+        (modified >= adopted).then_some(Self { path, is_seen: modified == adopted, modified })
+    }
+
+    pub fn mark_seen(&self, fs: &dyn Fs) -> Result<()> {
+        fs.set_modified(&self.path.with_file_name(ID_FILE), self.modified)
+    }
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ mod saved_times;
 
 pub use filename::{arrival_order, base_epoch, named_size, named_wire_size};
 pub use layout::{
-    ID_FILE, Tree, edited_acl_file, linked_inbox, path as directory_of, possible_paths as directories_of,
+    EditedAclFile, ID_FILE, Tree, linked_inbox, path as directory_of, possible_paths as directories_of,
     read_id, usable_path as usable_directory_of,
 };
 pub use lists::UidlistLine;

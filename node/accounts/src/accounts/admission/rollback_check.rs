@@ -125,6 +125,10 @@ impl Account {
 
         let known = &self.rollback_check.known;
         let replicator = &self.shared.replicator;
+        if if_arriving == IfArriving::Refuse && self.lacks_refill() {
+            replicator.await_first_link(&self.names()).await;
+        }
+
         let until = time::now() + AGREEMENT_WAIT;
         let _agreeing = self.rollback_check.agreeing.lock().await;
         let is_arriving = if_arriving == IfArriving::Refuse

@@ -2,8 +2,8 @@
 //! sets no limit, the limits from the previous server's `maildirsize` take its place.
 //!
 //! Invariants:
-//! - A limit that a user's rules do not mention keeps its default. An invalid rule is ignored and logged
-//!   once; it never locks a user out.
+//! - A limit that a user's rules do not mention keeps its default. An invalid rule for the account defers
+//!   new mail, but the user can still read and delete. One for a mailbox only loses its allowance.
 //! - The user database is read on every login, delivery or command for the account. The result applies from
 //!   the next message, in all sessions.
 
@@ -83,7 +83,7 @@ impl Quotas {
         let mut told = own.logged_errors.lock();
         if *told != errors {
             for error in &errors {
-                tracing::warn!(user, "ignoring an invalid quota rule in the user database: {error}");
+                tracing::warn!(user, "invalid quota rule in the user database: {error}");
             }
             *told = errors;
         }
@@ -115,7 +115,13 @@ impl Quotas {
                         limit_all(&mut quota, limit);
                     }
                 }
-                Err(why) => errors.push(format!("{key}={text}: {why}")),
+                Err(why) => {
+                    let error = format!("{key}={text}: {why}");
+                    if !rule::names_mailbox(text) {
+                        quota.invalid_rule = Some(error.clone());
+                    }
+                    errors.push(error);
+                }
             }
         }
 
@@ -153,9 +159,8 @@ fn quota_fields<'a>(
     let further = (2..=RULES_MAX).map_while(|number| field(format!("quota_rule{number}")));
     let rules = field("quota_rule".to_owned()).into_iter().chain(further);
     let settings = [rule::STORAGE_SIZE, rule::MESSAGE_COUNT].into_iter();
-    rules
-        .chain(settings.filter_map(|key| field(key.to_owned())).filter(|(_, text)| !text.is_empty()))
-        .collect()
+    let all = rules.chain(settings.filter_map(|key| field(key.to_owned())));
+    all.filter(|(_, text)| !text.trim().is_empty()).collect()
 }
 
 fn limit_all(quota: &mut Quota, of: &Limit) {
@@ -259,24 +264,35 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_rule_is_reported_and_ignored() {
+    fn a_limit_without_a_value_keeps_its_default() {
+        for text in ["", " ", "*:storage=", "*:bytes=:messages="] {
+            assert_eq!(limits(&[("quota_rule", text)]), (Some(1000), None), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_maildir_quota_definition_is_read() {
+        assert_eq!(limits(&[("quota_rule", "*:backend=5000S,10C")]), (Some(5000), Some(10)));
+    }
+
+    #[test]
+    fn an_invalid_rule_is_reported_and_stops_new_mail_unless_it_is_for_a_mailbox() {
         for text in [
-            "",
             "*",
             "storage=1G",
-            "*:storage=",
             "*:storage=lots",
             "*:storage=1X",
             "*:storage=-1",
             "*:storage=10%",
             "*:storage=+1G",
             "*:messages=3:storage=99999999999T",
-            "*:backend=1000S",
+            "*:backend=1000X",
             "Trash/*:ignore",
             "Trash:storage=-10%",
             "a//b:ignore",
         ] {
             let (quota, errors) = quotas().resolve(&fields(&[("quota_rule", text)]), None);
+            assert_eq!(quota.invalid_rule.is_some(), text.starts_with(['*', 's']), "{text}");
             assert_eq!((quota.bytes, quota.messages), (Some(1000), None), "{text}");
             assert!(quota.mailboxes.is_empty(), "{text}");
             assert!(errors.len() == 1 && errors[0].starts_with("quota_rule="), "{text}: {errors:?}");

@@ -50,12 +50,34 @@ impl Rule {
             }
             name => Some(MailboxName::new(name).map_err(|error| error.to_string())?),
         };
-        let limits = limits.split(':').map(|limit| Limit::parse(limit, mailbox.is_some()));
+        if let Some(definition) = limits.strip_prefix("backend=") {
+            let limits = definition.split(',').map(Limit::of_maildir);
+            return Ok(Self { limits: limits.collect::<Result<_, _>>()?, mailbox });
+        }
+
+        // A query gives a limit without a value for a user whose column is empty.
+        let limits =
+            limits.split(':').map(str::trim).filter(|limit| !limit.is_empty() && !limit.ends_with('='));
+        let limits = limits.map(|limit| Limit::parse(limit, mailbox.is_some()));
         Ok(Self { limits: limits.collect::<Result<_, _>>()?, mailbox })
     }
 }
 
+/// Whether a rule, valid or not, is for some mailboxes only.
+pub(super) fn names_mailbox(text: &str) -> bool {
+    text.split_once(':')
+        .is_some_and(|(mailbox, _)| !matches!(mailbox.trim(), "" | "*" | "?") && !mailbox.contains('='))
+}
+
 impl Limit {
+    /// Parses a part of a Maildir++ quota definition, such as `1000S` or `10C`.
+    fn of_maildir(text: &str) -> Result<Self, String> {
+        match text.strip_suffix('C') {
+            Some(count) => parse_number(count, 1, false).map(Self::Messages),
+            None => parse_number(text.strip_suffix('S').unwrap_or(text), 1, false).map(Self::Bytes),
+        }
+    }
+
     /// Parses one limit. `is_more` is true in a mailbox rule, where the value is an extra allowance.
     fn parse(text: &str, is_more: bool) -> Result<Self, String> {
         let (name, number) = text.split_once('=').unwrap_or((text, ""));
@@ -63,7 +85,7 @@ impl Limit {
             Some(_) if !is_more => Err("+ is allowed only in a rule for a single mailbox".to_owned()),
             more => parse_number(more.unwrap_or(number), unit, is_more),
         };
-        match name {
+        match name.to_ascii_lowercase().as_str() {
             "ignore" => Ok(Self::Ignored),
             "storage" => number(1 << 10).map(Self::Bytes),
             "bytes" => number(1).map(Self::Bytes),

@@ -194,16 +194,17 @@ async fn full_nodes(context: &AdminContext) -> Result<(Vec<NodeReport>, Vec<Stri
         let nodes = CheckSite.run(context).await?.nodes.into_iter().filter(|node| !node.is_arbiter());
         let (running, down): (Vec<_>, Vec<_>) = nodes.partition(|node| node.down_since.is_none());
 
-        let serves = |node: &&NodeReport| {
-            locking.nodes().iter().any(|known| known.id.0 == node.id && known.session.is_some())
+        // The check leaves out a node whose address has not arrived yet.
+        let is_silent = |known: &locking::NodeStatus| {
+            known.session.is_some() && !known.is_arbiter && running.iter().all(|node| node.id != known.id.0)
         };
-        let Some(silent) = down.iter().find(serves) else {
+        let Some(silent) = locking.nodes().into_iter().find(is_silent) else {
             return Ok((running, down.into_iter().map(|node| node.name).collect()));
         };
         if time::now() > until {
             return Err(AdminError::try_again(format!(
-                "node {} runs, but does not answer; nothing has changed",
-                silent.name
+                "node {}{} runs, but does not answer; nothing has changed",
+                context.running.config.cluster.site, silent.id.0
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -39,14 +39,14 @@ fn dovecot_quota_rules_in_the_user_database_are_enforced() {
 }
 
 #[test]
-fn an_invalid_quota_rule_is_logged_once_and_blocks_nothing() {
+fn an_invalid_quota_rule_is_logged_once_and_defers_mail_but_no_login() {
     let node = Node::start();
     set_ada_fields(&node, "quota_rule=*:storage=lots");
     let mut client = node.connect("imap");
     client.read_until("* OK ");
     client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
     for queue_id in ["1", "2"] {
-        assert!(node.deliver_to(ADA, queue_id).starts_with("250 "));
+        assert!(node.deliver_to(ADA, queue_id).starts_with("451 "));
     }
     assert_eq!(node.log().matches("quota_rule=*:storage=lots").count(), 1);
 }

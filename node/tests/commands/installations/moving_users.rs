@@ -40,6 +40,7 @@ fn a_user_moves_behind_dovecots_proxy_goes_back_and_moves_again() {
     append(&front, GRACE, 1);
 
     let [imap] = addresses();
+    testkit::site::attach_volumes(&old.path("mail"));
     let node = Node::prepare();
     node.set_users(format!("{ADA}:{{PLAIN}}secret::::{}::\n", old.path("mail/ada").display()));
     node.edit_config("unix:run/imap", &imap.to_string());

@@ -95,13 +95,13 @@ fn mbsync_follows_an_mdbox_user_who_is_handed_back_and_moves_again() {
 
 /// One node serves all three moves, and Dovecot's store lies in the home.
 fn check_hand_backs(store: &Store) {
+    let volume = volume();
     let node = Node::prepare().with_mail(&format!("adopt = \"manual\"\n{ROOST_SPECIAL_USE}")).started();
     let path = node.path(&format!("mail/example.org/ada/{}", store.name));
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     node.take_ownership("mail");
     let settings = store.settings(Version::V2_3, &path) + DOVECOT_SPECIAL_USE;
     let client = Client { directory: tempfile::tempdir().unwrap(), mailboxes: store.mailboxes() };
-    let volume = volume();
     let export = volume.path().join("store");
 
     let mut handed_back = None;
@@ -168,10 +168,11 @@ fn serve(version: Version, settings: &str) -> Option<Dovecot> {
     Dovecot::start_version(version, &format!("mail_fsync = never\n{names}{settings}"))
 }
 
-/// Creates a directory for the stores. It outlives the servers, and both can write to it.
+/// Creates a directory for the stores. It outlives the servers, and Dovecot and all later nodes can write to it.
 fn volume() -> TempDir {
     let (volume, owner) = (tempfile::tempdir().unwrap(), mail_user());
     nix::unistd::chown(volume.path(), Some(owner.uid), Some(owner.gid)).unwrap();
+    testkit::site::attach_volumes(volume.path());
     volume
 }
 

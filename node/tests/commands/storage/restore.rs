@@ -341,6 +341,7 @@ fn an_export_of_a_running_site_is_whole() {
 
     commands(&imap(&node), &["DELETE Bills"]);
     let exports = node.path(shell(&node, "ls -d mail/backup/*").trim()).join("{user}");
+    testkit::site::attach_volumes(&node.path("mail/backup"));
     for site in [&node, &Node::start()] {
         site.roost(&["dsync", "sync", "-A", "--with", exports.to_str().unwrap()]).ok();
         assert_eq!(contents(&imap(site)), before);

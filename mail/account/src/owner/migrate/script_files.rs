@@ -35,9 +35,9 @@ impl Owner {
 
         let last_ms =
             edits.chain(adoption).filter(|stamp| *stamp != Stamp::ZERO).max().map_or(0, Stamp::unix_ms);
-        let since = SystemTime::UNIX_EPOCH + Duration::from_millis(last_ms);
+        let since = system_time(last_ms);
         let active = self.setup.fs.metadata(&self.setup.home.scripts().active);
-        if active.is_ok_and(|file| file.modified > since) {
+        if active.is_ok_and(|file| is_between(file.modified, since, now)) {
             self.import_scripts(now, Some(since))
         } else {
             Ok(())
@@ -66,7 +66,9 @@ impl Owner {
         let stamp = self.stamp(now);
         let mut has_changed = since.is_none();
         for (name, path) in legacy.scripts {
-            if since.is_some_and(|since| !fs.metadata(&path).is_ok_and(|file| file.modified > since)) {
+            if let Some(since) = since
+                && !fs.metadata(&path).is_ok_and(|file| is_between(file.modified, since, now))
+            {
                 continue;
             }
             let text = match fs.read(&path, SCRIPT_BYTES_MAX as u64 + 1) {
@@ -98,4 +100,13 @@ impl Owner {
         }
         self.commit_now(now)
     }
+}
+
+/// A file that is dated in the future would otherwise replace the user's edits at each open.
+fn is_between(modified: SystemTime, since: SystemTime, now: Now) -> bool {
+    since < modified && modified <= system_time(now.unix_ms())
+}
+
+fn system_time(unix_ms: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)
 }

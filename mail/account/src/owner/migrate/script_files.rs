@@ -71,6 +71,13 @@ impl Owner {
             {
                 continue;
             }
+
+            // Without a time to compare with, a script that the account lacks may be one that the user has deleted.
+            let is_unknown = Scripts::of(&self.image.state).get(&name).is_none();
+            if since == Some(SystemTime::UNIX_EPOCH) && is_unknown && legacy.active.as_ref() != Some(&name) {
+                continue;
+            }
+
             let text = match fs.read(&path, SCRIPT_BYTES_MAX as u64 + 1) {
                 // The file belongs to another system user, or was just deleted.
                 Err(error) if error.kind == ErrorKind::NotPermitted || error.is_not_found() => {

@@ -92,8 +92,17 @@ pub fn for_site(config: &Config, config_file: &Path, peer: &ReplicationSite) -> 
 
 /// The names of the site's keys that differ from their defaults, without those that depend on the machine.
 pub fn set_keys(config: &Config) -> BTreeSet<String> {
-    let names = changed_keys(config).into_keys().filter(|name| must_agree(name) && !is_own(name));
-    names.map(|name| without_indexes(&name)).collect()
+    // A peer's entry shows all of its keys, also those that nobody has set.
+    let mut with_peer = Config::default();
+    with_peer.replication.site.0.push(ReplicationSite::default());
+    let defaults: BTreeMap<String, String> =
+        keys(&with_peer).into_iter().map(|(name, value)| (without_indexes(&name), value)).collect();
+
+    let set = keys(config).into_iter().filter(|(name, _)| must_agree(name) && !is_own(name));
+    set.map(|(name, value)| (without_indexes(&name), value))
+        .filter(|(name, value)| defaults.get(name) != Some(value))
+        .map(|(name, _)| name)
+        .collect()
 }
 
 /// A key that one side does not report is not compared, so that releases can add keys.

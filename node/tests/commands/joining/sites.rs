@@ -157,13 +157,7 @@ fn a_site_that_joins_anew_has_its_former_modes_and_restrictions() {
     assert_eq!(rules["site"][0]["mode"].as_str(), Some("async"));
     assert_eq!(rules["site"][0]["users"], vec!["*", "!grace@*"].into());
     assert_eq!(rules["accounts"][0]["mode"].as_str(), Some("semi-require"));
-    eventually("the verdict names what is lacking", || {
-        again
-            .roost("check --json")
-            .stdout
-            .contains("lacks its former replication.site.direction")
-            .then_some(())
-    });
+    again.verdict(1, "lacks its former replication.site.direction");
 }
 
 #[test]

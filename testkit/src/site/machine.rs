@@ -39,6 +39,11 @@ pub fn attach_volumes(directory: &Path) {
     VOLUMES.with_borrow_mut(|volumes| volumes.push(directory.to_owned()));
 }
 
+/// Leaves out those that an earlier round of the test has deleted.
+fn attached_volumes() -> Vec<PathBuf> {
+    VOLUMES.with_borrow(|volumes| volumes.iter().filter(|volume| volume.exists()).cloned().collect())
+}
+
 /// Where a node has its files. Each path is absolute, or relative to [`Machine::directory`].
 #[derive(Clone, Debug)]
 pub struct Paths {
@@ -130,9 +135,7 @@ impl Machine {
             peer: address(Listener::Peer),
             environment: Vec::new(),
             log_span: LogSpan::AllStarts,
-            sandbox_paths: Some(
-                VOLUMES.with_borrow(|volumes| [volumes, &[directory.to_owned()][..]].concat()),
-            ),
+            sandbox_paths: Some([attached_volumes(), vec![directory.to_owned()]].concat()),
             process: None,
             temporary: None,
         }

@@ -48,7 +48,7 @@ fn an_invalid_quota_rule_is_logged_once_and_defers_mail_but_no_login() {
     for queue_id in ["1", "2"] {
         assert!(node.deliver_to(ADA, queue_id).starts_with("451 "));
     }
-    assert_eq!(node.log().matches("quota_rule=*:storage=lots").count(), 1);
+    assert_eq!(node.log().matches("in the user database: quota_rule=*:storage=lots").count(), 1);
 }
 
 #[test]

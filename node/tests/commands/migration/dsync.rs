@@ -247,8 +247,9 @@ fn an_unusable_source_is_refused_with_advice() {
 fn a_sync_from_a_local_store_can_be_continued_over_imap() {
     let Some(old) = Dovecot::start() else { return };
     fill(&old.imap(), "INBOX.", '.');
-    let (node, gate) = (Node::start(), Proxy::to(old.imap()));
     let store = old.path("mail/ada");
+    let node = Node::start_with_access(&store);
+    let gate = Proxy::to(old.imap());
     let words = ["dsync", "sync", "--remember-as", "old", "--json", "--with", store.to_str().unwrap(), ADA];
     let report = node.roost(&words).json();
     assert_eq!(counts(&report), [4, 0, 0], "{report}");

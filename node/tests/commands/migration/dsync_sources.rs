@@ -100,7 +100,8 @@ fn nothing_is_removed_while_the_source_store_is_damaged() {
     let Some(old) = Dovecot::start() else { return };
     let mut session = Session::login(&old.imap());
     (1..=3).for_each(|number| session.append("INBOX", "", DATE, &letter(number)));
-    let (node, store) = (Node::start(), old.path("mail/ada"));
+    let store = old.path("mail/ada");
+    let node = Node::start_with_access(&store);
     let dsync = |more: &[&str]| {
         node.roost(&[&["dsync", "mirror", "--with", store.to_str().unwrap(), ADA], more].concat())
     };

@@ -38,7 +38,8 @@ fn saved(store: &Value) -> BTreeMap<(String, u64), i64> {
 #[test]
 fn save_dates_are_imported_from_both_stores_and_servers() {
     let (old, expected) = with_sample("mdbox");
-    let (node, expected) = (Node::start(), saved(&expected));
+    let node = Node::start_with_access(&old.path("mail"));
+    let expected = saved(&expected);
     assert!(expected.len() > 50, "{expected:?}");
     node.dsync_path("sync", &old.path("mail/example.org/ada/mdbox"), GRACE, &[]).ok();
     assert_eq!(saved(&node.roost(&["dump", GRACE]).json()), expected, "the store's index has it");
@@ -59,7 +60,8 @@ fn ctimes(directory: &Path) -> BTreeSet<i64> {
 #[test]
 fn maildir_save_dates_come_from_ctime_as_in_dovecot() {
     let (old, _) = with_sample("maildir");
-    let (node, maildir) = (Node::start(), old.path("mail/example.org/ada/Maildir"));
+    let node = Node::start_with_access(&old.path("mail"));
+    let maildir = old.path("mail/example.org/ada/Maildir");
     let changed = ctimes(&maildir);
     eventually("time has passed", || {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
@@ -75,7 +77,9 @@ fn an_account_is_imported_from_the_tree_of_a_crashed_or_running_roost() {
     for format in ["mdbox", "maildir"] {
         let mut old = Node::prepare().with_mail(&format!("format = \"{format}\"")).started();
         fill(&old.imap(), "", '/');
-        let (node, home, there) = (Node::start(), old.path("mail/example.org/ada"), old.account());
+        let home = old.path("mail/example.org/ada");
+        let node = Node::start_with_access(&home);
+        let there = old.account();
         // UIDs and flags must be read from the journal. The store files lack them, or have not been updated
         // yet.
         old.kill();
@@ -114,7 +118,8 @@ fn throttle_limits_the_read_rate_from_servers_and_stores() {
     for number in 0..30 {
         session.append("INBOX", "", DATE, &format!("{}{text}", letter(number)));
     }
-    let (node, gate) = (Node::start(), Proxy::to(old.imap()));
+    let node = Node::start_with_access(&old.path("mail"));
+    let gate = Proxy::to(old.imap());
     let timed = |run: &dyn Fn() -> CliOutput| {
         let started = Instant::now();
         let ran = run();

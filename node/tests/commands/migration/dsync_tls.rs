@@ -60,8 +60,10 @@ impl TlsTestSource {
 
 fn sync(node: &Node, source: &str, ca: Option<&Path>) -> CliOutput {
     let password = write_file(&node.path("."), "password", "secret\n");
+    // The node reads the file, within its sandbox.
+    let ca = ca.map(|ca| write_file(&node.path("."), "source-ca", &std::fs::read_to_string(ca).unwrap()));
     let mut words = vec!["dsync", "sync", "--json", "--remember-as", "old", "--with", source];
-    words.extend(ca.iter().flat_map(|ca| ["--source-ca", ca.to_str().unwrap()]));
+    words.extend(ca.iter().flat_map(|ca| ["--source-ca", ca]));
     node.roost(&[&words[..], &["--password-file", &password, ADA]].concat())
 }
 

@@ -40,6 +40,12 @@ impl Sites {
         sites
     }
 
+    fn run_at(&self, site: usize, imap_command: &str) {
+        let mut imap = self.all[site].imap();
+        imap.send_line(&format!("x {imap_command}\r\nz LOGOUT"));
+        imap.read_rest();
+    }
+
     /// Waits until both sites show the same, with the same ids.
     fn converge(&self) {
         let shown = |site: &Server| {
@@ -187,17 +193,12 @@ fn a_change_that_reaches_a_site_together_with_the_start_of_the_log_is_not_omitte
 #[test]
 fn a_mailbox_whose_deletion_lost_to_new_mail_returns_to_a_client_that_saw_it_go() {
     let sites = Sites::start();
-    let run_at = |site: usize, command: &str| {
-        let mut imap = sites.all[site].imap();
-        imap.send_line(&format!("x {command}\r\nz LOGOUT"));
-        imap.read_rest();
-    };
-    run_at(0, "CREATE One");
+    sites.run_at(0, "CREATE One");
     sites.converge();
 
     sites.all[0].node.roost(&["replication", "pause", "b"]).ok();
-    run_at(0, "APPEND One {14+}\r\nSubject: x\r\n\r\n");
-    run_at(1, "DELETE One");
+    sites.run_at(0, "APPEND One {14+}\r\nSubject: x\r\n\r\n");
+    sites.run_at(1, "DELETE One");
     let state = sites.all[1].ada().state();
     sites.all[0].node.roost(&["replication", "resume", "b"]).ok();
     sites.converge();
@@ -207,6 +208,31 @@ fn a_mailbox_whose_deletion_lost_to_new_mail_returns_to_a_client_that_saw_it_go(
     let changes =
         eventually("site a catches up", || at_a.call("Mailbox/changes", json!({ "sinceState": state })).ok());
     assert!(changes["created"].as_array().unwrap().contains(&one), "{one} is not new in {changes}");
+}
+
+#[test]
+fn a_client_forgets_what_a_change_that_lost_did_to_implicit_parents() {
+    let sites = Sites::start();
+
+    // The first change is at site b. The later one at site a wins.
+    for (name, losing, winning) in [
+        ("A/B/One", "DELETE A/B/One", "APPEND A/B/One {14+}\r\nSubject: x\r\n\r\n"),
+        ("Two", "RENAME Two C/D/Two", "RENAME Two Three"),
+        ("E/Four", "RENAME E/Four Four", "RENAME E/Four E/Five"),
+    ] {
+        sites.run_at(0, &format!("CREATE {name}"));
+        sites.converge();
+
+        let mut cache = JmapCache::default();
+        sites.all[0].node.roost(&["replication", "pause", "b"]).ok();
+        sites.run_at(1, losing);
+        sync_and_verify(&mut cache, &mut sites.all[1].ada(), 8);
+        sites.run_at(0, winning);
+
+        sites.all[0].node.roost(&["replication", "resume", "b"]).ok();
+        sites.converge();
+        sync_and_verify(&mut cache, &mut sites.all[0].ada(), 8);
+    }
 }
 
 /// Repeats the calls while a busy machine makes the site defer them.

@@ -2,8 +2,11 @@
 //!
 //! Rows follow from records alone, so replay after a crash gives the same rows as the first time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use model::name::NAME_LEVELS_MAX;
+use model::op::MailboxPath;
 use model::state::Effects;
 use model::{AccountState, EntryId, MailboxId, ModSeq, Op, SystemFlag};
 
@@ -99,6 +102,15 @@ impl ViewBuilder {
                 Some(_) => {}
             }
         }
+
+        // An operation that has lost a conflict here may have added or removed implicit parents at its own site.
+        for id in ancestors_named_by(state, op) {
+            let node = new.get(&id);
+            if old.get(&id) == node && node.is_none_or(|node| !node.exists) {
+                self.push_row(modseq, Subject::Mailbox(id), Effect::Touched);
+            }
+        }
+
         if let Some(log) = &mut self.log {
             Arc::make_mut(log).tree = Arc::new(new);
         }
@@ -129,4 +141,15 @@ impl ViewBuilder {
         }
         tree
     }
+}
+
+/// The mailboxes above each path that the operation takes or vacates.
+fn ancestors_named_by(state: &AccountState, op: &Op) -> BTreeSet<MailboxId> {
+    let gone = if let Op::MailboxDelete { gone, .. } = op { Some(gone) } else { None };
+    let claimed = op.claim().into_iter().flat_map(|claim| [&claim.path].into_iter().chain(&claim.left));
+
+    let parent_of = |id: &MailboxId| state.mailbox(*id)?.name()?.path.parent;
+    // Concurrent renames can make parents form a cycle.
+    let ancestors = |path: &MailboxPath| std::iter::successors(path.parent, parent_of).take(NAME_LEVELS_MAX);
+    claimed.chain(gone).flat_map(ancestors).collect()
 }

@@ -366,14 +366,19 @@ fn is_sdbox_file(name: &OsStr) -> bool {
 
 /// Lists the top of a place, without what stays when it moves. A missing directory is empty.
 pub fn list(fs: &dyn Fs, place: &Path) -> Result<Vec<DirEntry>> {
-    let stays = |name: &OsStr| {
-        [MOVE_PREFIX, DELETED_PREFIX]
-            .iter()
-            .any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
-    };
     let mut entries = list_all(fs, place)?;
     entries.retain(|entry| !stays(&entry.name));
     Ok(entries)
+}
+
+/// Whether the place is a directory with something that [`list`] leaves out.
+pub fn has_what_stays(fs: &dyn Fs, place: &Path) -> Result<bool> {
+    let is_directory = fs.metadata(place).is_ok_and(|found| found.kind == EntryKind::Directory);
+    Ok(is_directory && list_all(fs, place)?.iter().any(|entry| stays(&entry.name)))
+}
+
+fn stays(name: &OsStr) -> bool {
+    [MOVE_PREFIX, DELETED_PREFIX].iter().any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
 }
 
 fn list_all(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {

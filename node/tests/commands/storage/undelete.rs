@@ -304,3 +304,31 @@ fn an_undelete_that_was_killed_is_named_by_the_verdict_and_finished_by_a_repeat(
         wait_for_verdict(&node, "OK: well");
     }
 }
+
+/// On a further volume, the files of a deleted account are kept in its home.
+#[test]
+fn kept_files_stay_in_a_home_that_a_rename_enters_or_leaves() {
+    for (deleted, other_step) in [("grace", ":"), ("ada", ":"), ("grace", "mv grace far && ln -s far grace")]
+    {
+        let Some(mounts) = Mounts::of(&["v"]) else { return };
+        let node = Node::start();
+        let user_line = |name: &str| mounts.user(&format!("{name}@example.org"), &format!("v/{name}"));
+        let deleted = format!("{deleted}@example.org");
+        node.set_users(user_line("ada") + &user_line("grace"));
+        deliver(&node, &deleted, "kept");
+        delete(&node, &deleted);
+        shell(&node, &format!("cd {} && {other_step}", mounts.path("v")));
+        let kept = || shell(&node, &format!("grep -rl 'Subject: kept' {}", mounts.path("v")));
+        let before = kept();
+
+        deliver(&node, ADA, "live");
+        node.set_users(user_line("grace"));
+        node.roost(&["account", "rename", ADA, GRACE]).ok();
+        node.roost(&["account", "relocate", "-A"]).ok();
+
+        assert_eq!(kept(), before);
+        assert_eq!(node.inbox_subjects(GRACE), ["live"]);
+        assert!(node.roost(&["account", "list", GRACE]).ok().contains(&mounts.path("v/grace")));
+        wait_for_verdict(&node, "OK: well");
+    }
+}

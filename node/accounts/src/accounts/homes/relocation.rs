@@ -194,11 +194,22 @@ impl AccountDirectory {
     }
 
     /// Whether no rename can lead from one path to the other. A mount point cannot be renamed at all.
-    pub fn crosses_mounts(&self, from: &Path, to: &Path) -> bool {
+    fn crosses_mounts(&self, from: &Path, to: &Path) -> bool {
         let mounts = self.volumes.mounts();
         let [from, to] = [from, to].map(|path| self.volumes.path_up_to_volume(path));
         mounts.containing(&from) != mounts.containing(&to)
             || self.volumes.of_place(&from).path != self.volumes.of_place(&to).path
+    }
+
+    /// The steps of a plan that no rename can carry out.
+    pub fn moves_to_copy(&self, account: &Account, plan: &Relocation) -> Result<Vec<Move>, AccountError> {
+        let mut copied = Vec::new();
+        for step in plan.copyable_moves() {
+            if self.crosses_mounts(&step.from, &step.to) || !can_rename(&*account.fs, &step.from, &step.to)? {
+                copied.push(step);
+            }
+        }
+        Ok(copied)
     }
 
     /// Whether the user's entry names another home than the catalog, or a store on another volume.
@@ -453,7 +464,20 @@ impl AccountDirectory {
     }
 }
 
+/// A rename would replace the operator's link, or disturb the files of a deleted account that are kept in either place.
+fn can_rename(fs: &dyn Fs, from: &Path, to: &Path) -> nfs_compat::Result<bool> {
+    Ok(fs.read_link(to).is_err()
+        && !tree_copy::has_what_stays(fs, from)?
+        && !tree_copy::has_what_stays(fs, to)?)
+}
+
 fn rename_onto_unused(fs: &dyn Fs, from: &Path, to: &Path) -> nfs_compat::Result<()> {
+    if !can_rename(fs, from, to)? {
+        let why =
+            std::io::Error::other("a link or a deleted account's files are in the way, so it needs a copy");
+        return Err(Error::new("rename", from, why));
+    }
+
     if fs.metadata(to).is_ok_and(|found| found.kind == EntryKind::Directory) {
         remove_empty_tree(fs, to)?;
     }

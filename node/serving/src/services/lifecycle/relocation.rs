@@ -48,7 +48,7 @@ pub enum Relocated {
 struct Planned {
     account: Arc<Account>,
     plan: Arc<Relocation>,
-    /// The steps that lead to another mount.
+    /// The steps that need a copy.
     copied: Vec<Move>,
 }
 
@@ -317,8 +317,7 @@ impl Lifecycle {
                 }));
             }
 
-            let mut copied = plan.copyable_moves();
-            copied.retain(|step| directory.crosses_mounts(&step.from, &step.to));
+            let copied = directory.moves_to_copy(&account, &plan)?;
             Ok(ControlFlow::Continue(Planned { account, plan: Arc::new(plan), copied }))
         });
         // An account whose home is missing or damaged must still reach its repair.

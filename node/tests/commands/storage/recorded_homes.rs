@@ -1,12 +1,13 @@
 //! Only the catalog says where an account is: no copy, link, second mount or database entry overrules it.
 
-use super::deletion::{deliver, start_with_mail_keys};
-use super::layouts::AROUND;
+use super::deletion::{deliver, fill_both, start_with_mail_keys};
+use super::layouts::{APART, AROUND};
 use super::shell;
 use super::undelete::{KEEP, delete, undelete};
 use super::volumes::wait_for_verdict;
 use crate::fixtures::mounts::Mounts;
 use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, eventually, run};
+use crate::fixtures::pair::{Pair, pair};
 
 /// Loses the coordination state of a stopped node, and rebuilds it.
 fn rebuild(node: &Node) -> CliOutput {
@@ -182,4 +183,37 @@ fn the_copy_of_a_home_that_lies_in_its_store_is_not_taken_without_that_store() {
     wait_for_verdict(&node, "is still in its old home");
     let listed = node.roost(&["account", "list", ADA, "--json"]).json();
     assert_eq!(listed[0]["places"][0]["path"], mounts.path("v/ada/home"));
+}
+
+#[test]
+fn an_outdated_copy_beside_a_removed_home_does_not_keep_it_from_being_repaired() {
+    let Pair { a, b, _pki } = pair([("", ""); 2]);
+    fill_both(&a, &b, &[ADA]);
+    shell(&a, "cd mail/example.org && cp -a ada ada.bak");
+    deliver(&a, ADA, "later");
+    eventually("site b has it", || (b.inbox_count(ADA) == 2).then_some(()));
+
+    shell(&a, "cd mail/example.org && mv ada ada.moved");
+    assert!(a.roost(&["verify", ADA, "--repair"]).fails(75).contains("ada.moved"));
+
+    shell(&a, "rm -r mail/example.org/ada.moved");
+    a.roost(&["verify", ADA, "--repair"]).ok();
+    assert_eq!(a.inbox_subjects(ADA), ["old", "later"]);
+}
+
+#[test]
+fn a_home_that_was_moved_by_hand_leaves_nothing_that_stops_the_next_user_of_its_place() {
+    let node = APART.start("");
+    APART.set_users(&node, &[ADA]);
+    deliver(&node, ADA, "ada's");
+
+    shell(&node, "cd mail/homes/example.org && mv ada grace");
+    assert!(node.deliver_to(ADA, "refused").starts_with('4'));
+    APART.set_users(&node, &[GRACE]);
+    node.roost(&["account", "rename", ADA, GRACE]).ok();
+    node.roost(&["account", "relocate", "-A"]).ok();
+
+    APART.set_users(&node, &[ADA, GRACE]);
+    deliver(&node, ADA, "the next user's");
+    assert_eq!([ADA, GRACE].map(|user| node.inbox_subjects(user)), [["the next user's"], ["ada's"]]);
 }

@@ -5,6 +5,7 @@
 //! - A home that is missing, or that belongs to another account, is neither written nor recorded.
 //! - A home that the operator has moved or copied is recorded only after the account has opened there with its witness.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use account::api::fencing::Volume;
@@ -122,6 +123,13 @@ impl Account {
             Some(_) => self.record_placement(entry, home, HomeState::Used),
             None => Ok(()),
         }
+    }
+
+    /// Whether a copy of the account's home lacks acknowledged changes. Blocking.
+    pub fn is_outdated_copy(&self, home: &Path) -> bool {
+        let Ok(Some(witness)) = self.shared.witness.read(self.id) else { return false };
+        let read = journal::read_exact(&*self.fs, &Home::journal_in(home), self.id, &witness.mark());
+        matches!(read, Err(journal::ReadError::Stale { .. }))
     }
 
     /// Fails with the trouble of the recorded home's volume, unless this home has all that is committed.

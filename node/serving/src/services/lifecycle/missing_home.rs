@@ -63,6 +63,14 @@ impl MissingHomes {
     }
 }
 
+/// Which copies of a missing home show that it has only been moved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Copies {
+    Any,
+    /// An outdated one must not stand in the way of a repair.
+    Complete,
+}
+
 impl Lifecycle {
     async fn review(
         &self,
@@ -151,7 +159,7 @@ impl Lifecycle {
             return Err(AccountError::Protected("an mbox file outside its home still has mail").into());
         }
         self.check_lost_alone(account).await?;
-        self.check_not_moved(account).await?;
+        self.check_not_moved(account, Copies::Any).await?;
 
         let order = DeletionOrder::new(account.generation(), DeletionCause::MissingHome);
         self.remove_account(user.clone(), Some(order)).await?;
@@ -218,7 +226,7 @@ impl Lifecycle {
     }
 
     /// Looks beside the missing home, and in the homes of the users who have no account here yet.
-    async fn check_not_moved(&self, account: &Account) -> Result<(), AccountAdminError> {
+    async fn check_not_moved(&self, account: &Arc<Account>, copies: Copies) -> Result<(), AccountAdminError> {
         let mut homes = HashSet::new();
         let mut users = self.users_without_account();
         while let Some(user) = users.try_next().await? {
@@ -229,14 +237,14 @@ impl Lifecycle {
         let wanted = account.home().to_owned();
         let parent = wanted.parent().unwrap_or(&wanted).to_owned();
         let directory = Arc::clone(&self.directory);
+        let account = Arc::clone(account);
         let found = self.threads.run(Whose::Node, IoClass::Site, move || {
             let beside = names(&*directory.fs, &parent)?.into_iter().map(|name| parent.join(name));
             homes.extend(beside.filter(|home| directory.in_home(home).is_empty()));
-            Ok::<_, nfs_compat::Error>(
-                homes
-                    .into_iter()
-                    .find(|home| directory.journal_in(home).is_ok_and(|found| found == Some(id))),
-            )
+            homes.retain(|home| directory.journal_in(home).is_ok_and(|found| found == Some(id)));
+
+            let counts = |home: &PathBuf| copies == Copies::Any || !account.is_outdated_copy(home);
+            Ok::<_, nfs_compat::Error>(homes.into_iter().find(counts))
         });
         match found.await?? {
             Some(recorded) => Err(AccountError::StoredElsewhere { recorded, wanted }.into()),
@@ -246,7 +254,7 @@ impl Lifecycle {
 
     /// Starts an account whose home was removed again, empty and marked for its restore. It needs a new handle.
     pub async fn restart_lost_home(&self, account: &Arc<Account>) -> Result<(), AccountAdminError> {
-        self.check_not_moved(account).await?;
+        self.check_not_moved(account, Copies::Complete).await?;
         account.set_restore_mark(RestoreMark::Queued).await?;
         if account.retry_time_left().is_some() && self.vanished_directory(account).await?.is_some() {
             self.begin_all_retries().await;
@@ -281,7 +289,7 @@ impl Lifecycle {
         if self.peer_copy(&account).await? == PeerCopy::Absent {
             return Err(offline.into());
         }
-        self.check_not_moved(&account).await?;
+        self.check_not_moved(&account, Copies::Complete).await?;
 
         self.begin_refill(&account).await?;
         let until = time::now() + REFILL_WAIT;

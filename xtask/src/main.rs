@@ -74,6 +74,7 @@ fn main() -> ExitCode {
         ["licences"] => licences::run(&root),
         ["readme"] => readme::run(&root),
         ["packages"] => packages::install(&root)
+            .inspect(|()| registries::install_for_gate(&root))
             .and_then(|()| unpacked::unpack_if_possible(&root, &unpacked::EXIM))
             .and_then(|()| trixie::unpack_if_possible(&root, &trixie::DOVECOT)),
         ["packages", "--qualify"] => qualify::install(&root),

@@ -18,7 +18,7 @@ use super::clients::{identify, is_refusal};
 use super::journal::Journal;
 use super::model::{Account, Fate, MessageId, Model, PersonId};
 use super::run::{IDLE_USER, Run};
-use super::site::{CLAIM, PATIENCE, SITE_NAMES, SITES, Site, SiteId, create_empty, other};
+use super::site::{CLAIM, PATIENCE, RELOCATE, SITE_NAMES, SITES, Site, SiteId, create_empty, other};
 use crate::checker::verdict::CALM_TIME;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -236,11 +236,9 @@ fn reports_only_kept_accounts(health: &Value) -> bool {
 fn follow_advice(site: &Site, health: &Value) -> Result<()> {
     let problems = health["problems"].as_array().into_iter().flatten();
     let steps: String = problems.filter_map(|problem| problem["next_step"].as_str()).collect();
-    for command in ["account relocate -A", "objects claim --yes"] {
-        if steps.contains(command) {
-            site.note(&format!("roost {command}"));
-            site.attempt(command)?;
-        }
+    if steps.contains(RELOCATE) {
+        site.note(&format!("roost {RELOCATE}"));
+        site.attempt(RELOCATE)?;
     }
     if steps.contains(CLAIM) {
         site.claim_if_advised()?;

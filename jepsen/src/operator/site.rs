@@ -45,6 +45,8 @@ pub(super) const SITES: [SiteId; 2] = [0, 1];
 /// The command that makes a copy of a site the live one.
 pub(super) const CLAIM: &str = "site claim --yes";
 
+pub(super) const RELOCATE: &str = "account relocate -A";
+
 pub(super) const LISTENERS: [Listener; 4] = [Listener::Imap, Listener::Jmap, Listener::Lmtp, Listener::Peer];
 
 pub(super) fn other(site: SiteId) -> SiteId {
@@ -66,6 +68,13 @@ pub(super) enum Start {
     NeedsRebuild,
 }
 
+/// `mail.missing_home`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MissingHome {
+    Default,
+    Delete,
+}
+
 pub(super) struct Site {
     id: SiteId,
     pub(super) settings: SiteSettings,
@@ -77,9 +86,9 @@ pub(super) struct Site {
     pub(super) mounts: Vec<Mount>,
     /// A volume whose homes the user database names below [`Self::second_mount_point`].
     pub(super) mounted_twice: Option<Volume>,
-    /// Whether the next start has `mail.missing_home = "delete"`.
-    pub(super) deletes_missing_homes: bool,
-    /// Whether the operator has replaced its files since the last audit. Only then may it take itself for a copy.
+    /// Applies from the next start on.
+    pub(super) missing_home: MissingHome,
+    /// Whether the operator has replaced its files or removed its claim since the last audit. Only then may it need [`CLAIM`].
     pub(super) may_need_claim: bool,
     /// Both sites have the same.
     pub(super) rush: Rush,
@@ -134,7 +143,7 @@ impl Site {
             machines: RwLock::new(machines),
             mounts: Vec::new(),
             mounted_twice: None,
-            deletes_missing_homes: false,
+            missing_home: MissingHome::Default,
             may_need_claim: false,
             rush: Rush::default(),
             interruption: Arc::default(),
@@ -239,7 +248,7 @@ impl Site {
         };
         keys += &format!("alternative = \"{dir}/alternative\"\n");
         keys += &format!("keep_deleted = \"{}\"\n", self.settings.keep_deleted.unwrap_or("0s"));
-        if self.deletes_missing_homes {
+        if self.missing_home == MissingHome::Delete {
             keys += "missing_home = \"delete\"\n";
         }
 

@@ -7,9 +7,9 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::{Step, recovery};
+use super::{FIRST_USERS, Step, recovery};
 use crate::operator::clients::{FOLDER, Task};
-use crate::operator::model::{MessageId, Person};
+use crate::operator::model::{Account, MessageId, Person};
 use crate::operator::run::{Run, Target};
 use crate::operator::site::{SITES, Site, SiteId};
 
@@ -30,7 +30,7 @@ pub(super) fn check(run: &mut Run) -> Result<Step> {
 /// Restores all accounts while they are in use. Names may have changed hands since the backup.
 pub(super) fn restore_all(run: &mut Run) -> Result<Step> {
     let site = run.pick_active_site();
-    if !run.sites[site].has_backup {
+    if !has_saved_user(run, site) {
         return Ok(Step::NotApplicable);
     }
 
@@ -38,6 +38,12 @@ pub(super) fn restore_all(run: &mut Run) -> Result<Step> {
     run.sites[site].roost("restore -A")?;
     run.audit()?;
     Ok(Step::Taken)
+}
+
+/// `roost restore -A` fails if all accounts of the backup have been deleted. The first users are in every backup.
+fn has_saved_user(run: &Run, site: SiteId) -> bool {
+    let is_live = |person: &Person| person.account == Account::Live;
+    run.sites[site].has_backup && run.model().people.iter().take(FIRST_USERS).any(is_live)
 }
 
 fn run_on_backups(run: &mut Run, command: &str) -> Result<Step> {
@@ -52,7 +58,7 @@ fn run_on_backups(run: &mut Run, command: &str) -> Result<Step> {
 /// Restores an emptied site from a backup of any age. Its peer has the rest.
 pub(super) fn restore_emptied_site(run: &mut Run) -> Result<Step> {
     let site = run.pick_running_site();
-    if !run.sites[site].has_backup {
+    if !has_saved_user(run, site) {
         return Ok(Step::NotApplicable);
     }
 
@@ -108,7 +114,7 @@ pub(super) fn undo(run: &mut Run) -> Result<Step> {
         let now = String::from_utf8(Command::new("date").args(["-u", "+%FT%T.%3NZ"]).output()?.stdout)?;
         site.roost(&format!("expunge {user} mailbox INBOX all"))?;
         site.roost(&format!("mailbox delete {user} {FOLDER}"))?;
-        Ok(format!("undo {user} --since {}", now.trim()))
+        Ok(format!("undo {user} --include-operator --since {}", now.trim()))
     })
 }
 

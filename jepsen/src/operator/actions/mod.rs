@@ -33,6 +33,7 @@ pub(super) use outages::end_outage;
 pub(super) use recovery::Backup;
 pub(super) use shell::{COPY_EXTENSION, remove_copies};
 
+const FIRST_USERS: usize = 3;
 const DRAWS_MAX: usize = 1_000;
 /// One step in so many is interrupted.
 const STEPS_PER_INTERRUPTION: u64 = 2;
@@ -151,8 +152,9 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 
 /// Starts the sites, with their first people.
 pub(super) fn populate(run: &mut Run) -> Result<()> {
-    let names = vec![run.names.fresh(), run.names.fresh(), run.names.fresh_in_own_domain()];
-    switching::start_sites(run, names)?;
+    let names: [String; FIRST_USERS] =
+        [run.names.fresh(), run.names.fresh(), run.names.fresh_in_own_domain()];
+    switching::start_sites(run, names.into())?;
     run.audit()
 }
 

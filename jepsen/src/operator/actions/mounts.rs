@@ -10,7 +10,7 @@ use super::relocation::home_of;
 use super::{Step, shell};
 use crate::operator::clients::Task;
 use crate::operator::run::Run;
-use crate::operator::site::{SiteId, create_empty};
+use crate::operator::site::{MissingHome, SiteId, create_empty, other};
 use crate::operator::volumes::{Mount, Volume, bind};
 
 /// The nodes start before one of their volumes is mounted.
@@ -38,7 +38,7 @@ pub(super) fn mount_home_late(run: &mut Run) -> Result<Step> {
     }
     let home = home_of(&run.sites[id], &person)?.directory();
 
-    run.sites[id].deletes_missing_homes = true;
+    set_missing_home(run, id, MissingHome::Delete)?;
     stop_and_mount(run, id, &home)?;
     run.sites[id].start()?;
     run.clients.insist(id, &person, Task::Read)?;
@@ -47,14 +47,25 @@ pub(super) fn mount_home_late(run: &mut Run) -> Result<Step> {
     use_without_mount(run, id, mount)?;
     run.audit()?;
 
+    set_missing_home(run, id, MissingHome::Default)?;
     let site = &mut run.sites[id];
-    site.deletes_missing_homes = false;
     site.stop()?;
     site.note("the home is a plain directory again");
     site.start()?;
     site.try_roost(&format!("volume forget {}", home.display()))?;
     run.audit()?;
     Ok(Step::Taken)
+}
+
+/// The sites share the setting. The peer of `id` restarts with it, and `id` gets it at its next start.
+fn set_missing_home(run: &mut Run, id: SiteId, setting: MissingHome) -> Result<()> {
+    for site in &mut run.sites {
+        site.missing_home = setting;
+    }
+
+    let peer = &mut run.sites[other(id)];
+    peer.stop()?;
+    peer.start()
 }
 
 /// Returns the index of the home's mount.

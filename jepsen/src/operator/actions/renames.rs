@@ -12,9 +12,7 @@ use crate::operator::clients::Task;
 use crate::operator::model::{Person, address};
 use crate::operator::names::Leftover;
 use crate::operator::run::{Outage, Run, Target};
-use crate::operator::site::{SITES, SiteId, other};
-
-const RELOCATE: &str = "account relocate -A";
+use crate::operator::site::{RELOCATE, SITES, SiteId, other};
 
 struct Rename {
     /// The person as they were before.
@@ -79,8 +77,14 @@ impl Rename {
         let Self { person, site, .. } = self;
         run.model().begin_rename(person.id, &self.name);
 
+        // A name whose last user is gone from the database may have mail that is not this person's, so the command comes first.
+        let people = run.model().people.clone();
+        let is_unclear = |other: &Person| {
+            other.former_names.contains(&self.name) && (other.id == person.id || other.has_left)
+        };
+
         let reply;
-        if run.rng.once_in(2) {
+        if run.rng.once_in(2) && !people.iter().any(is_unclear) {
             self.rename_user(run, &SITES)?;
             maybe_deliver(run, person)?;
             reply = run.sites[*site].roost(&self.command)?;

@@ -39,7 +39,8 @@ pub(super) fn purge_on_copy(run: &mut Run) -> Result<Step> {
 
     let site = &mut run.sites[id];
     site.stop()?;
-    if run.rng.once_in(2) {
+    let is_claim_removed = run.rng.once_in(2);
+    if is_claim_removed {
         site.note("remove the claim, as if the site ran a release that makes none");
         fs::remove_dir_all(prefix.join("claim"))?;
     }
@@ -49,6 +50,7 @@ pub(super) fn purge_on_copy(run: &mut Run) -> Result<Step> {
     let deleted: Vec<_> = before.difference(&after).collect();
     ensure!(deleted.is_empty(), "copy: a copy of {} has deleted {deleted:?}", site.name());
 
+    site.may_need_claim = is_claim_removed;
     site.start()?;
     outages::end_outage(run)?;
     run.audit()?;

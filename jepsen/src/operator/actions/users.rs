@@ -234,7 +234,10 @@ pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
         return Ok(Step::NotApplicable);
     }
 
-    run.sites[site].remove_places(&person.address(), &["home"])?;
+    // After a move, only the home says where its alternative storage is.
+    let has_moved = person.volumes[site].is_some();
+    let kinds: &[&str] = if has_moved { &["home", "alternative"] } else { &["home"] };
+    run.sites[site].remove_places(&person.address(), kinds)?;
     delete_at(run, &person, site)?;
     run.model().people[person.id].can_return = false;
     Ok(Step::Taken)

@@ -253,3 +253,17 @@ fn a_renamed_user_is_handed_back_in_the_home_of_the_new_name() {
     let found = shell(&node, "grep -rl 'Subject: before' mail/example.org");
     assert!(found.starts_with("mail/example.org/lovelace/Maildir/"), "{found}");
 }
+
+#[test]
+fn a_renamed_user_finds_her_mail_after_a_hand_back_in_place() {
+    let node = Node::start();
+    node.set_users(format!("{ADA}:{{PLAIN}}secret\n"));
+    node.deliver_to(ADA, "before");
+    node.roost(&["account", "rename", ADA, GRACE]).ok();
+    node.set_users(format!("{GRACE}:{{PLAIN}}secret\n"));
+    node.roost(&["account", "relocate", "-A"]).ok();
+
+    node.roost(ALL_IN_PLACE).ok();
+    node.roost(&["adopt", "-A"]).ok();
+    assert_eq!(node.inbox_subjects(GRACE), ["before"]);
+}

@@ -82,7 +82,8 @@ impl AccountDirectory {
         let first_of_name = self.catalog.read().entry(record.name());
         let is_blocked = self.has_other_account(&by_name, record.id())?
             || self.other_holder(&by_name, record.id())?.is_some()
-            || self.has_unadopted_store(&first_of_name)?;
+            // After a hand-back, that store is the account's own.
+            || (!record.follows_hand_back() && self.has_unadopted_store(&first_of_name)?);
         Ok((is_blocked && !self.has_other_account(&by_key, record.id())?).then_some(by_key))
     }
 

@@ -21,7 +21,9 @@ use crate::services::{RENAMED, Services};
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
-const FIRST_USE_WAIT: Duration = Duration::from_secs(1);
+/// How often a refused name is checked again, and the pause before each check.
+const FIRST_USE_CHECKS: u32 = 5;
+const FIRST_USE_WAIT: Duration = Duration::from_millis(200);
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct RenameAccount {
@@ -136,15 +138,21 @@ impl Rename<'_> {
             return Err(AdminError::new(ErrorKind::NoUser, why));
         }
 
-        let checked = self.check_new_name(entry).await;
+        let mut checked = self.check_new_name(entry).await;
         if checked.is_ok() || !matches!(services.auth.unresolved(from).await, Ok(None)) {
             return checked;
         }
 
         // The new name's first use may have created a home, but not yet its entry in the catalog.
-        tokio::time::sleep(FIRST_USE_WAIT).await;
-        services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
-        self.check_new_name(entry).await
+        for _ in 0..FIRST_USE_CHECKS {
+            tokio::time::sleep(FIRST_USE_WAIT).await;
+            services.lifecycle.refresh_catalog().await.map_err(AdminError::try_again)?;
+            checked = self.check_new_name(entry).await;
+            if checked.is_ok() {
+                break;
+            }
+        }
+        checked
     }
 
     async fn record(&self) -> Result<(), AdminError> {

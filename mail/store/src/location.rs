@@ -60,6 +60,23 @@ impl ConfiguredLocation {
     /// this.
     pub fn apply(&self, fs: &dyn Fs, home: &Path, claimant: &Claimant<'_>) -> Result<Home> {
         let before = Home::recognise(fs, home)?;
+        let Some(wanted) = self.new_binding(fs, &before, claimant)? else { return Ok(before) };
+
+        write(fs, &before, &wanted)?;
+        Home::recognise(fs, home)
+    }
+
+    /// Like [`Self::apply`], but writes nothing into the home until [`record`] is called.
+    pub fn presume(&self, fs: &dyn Fs, home: &Path, claimant: &Claimant<'_>) -> Result<Home> {
+        let before = Home::recognise(fs, home)?;
+        match self.new_binding(fs, &before, claimant)? {
+            Some(wanted) => Home::with_store(fs, home, Some(wanted)),
+            None => Ok(before),
+        }
+    }
+
+    fn new_binding(&self, fs: &dyn Fs, before: &Home, claimant: &Claimant<'_>) -> Result<Option<Location>> {
+        let home = before.home();
         let wanted = match before.configured_store() {
             Some(noted) if noted.root == self.root && self.alternative.is_some() => {
                 Some(Location { alternative: self.alternative.clone(), ..noted.clone() })
@@ -70,13 +87,7 @@ impl ConfiguredLocation {
             },
             Some(_) | None => None,
         };
-        let Some(wanted) = wanted.filter(|wanted| before.configured_store() != Some(wanted)) else {
-            return Ok(before);
-        };
-
-        fs.create_dir_all(&before.roost_dir())?;
-        publish(fs, &before.roost_dir(), LOCATION, text(home, &wanted).as_bytes())?;
-        Home::recognise(fs, home)
+        Ok(wanted.filter(|wanted| before.configured_store() != Some(wanted)))
     }
 
     /// Creates an empty Maildir at this location, if that is its format and it has no store.
@@ -145,6 +156,20 @@ pub fn rewrite(fs: &dyn Fs, home: &Path, moved: &dyn Fn(&Path) -> PathBuf) -> Re
         return Ok(());
     }
     publish(fs, &found.roost_dir(), LOCATION, text(home, &after).as_bytes())
+}
+
+/// Records the store that [`ConfiguredLocation::presume`] has chosen, unless the home has it already.
+pub fn record(fs: &dyn Fs, home: &Home) -> Result<()> {
+    let Some(store) = home.configured_store() else { return Ok(()) };
+    if Home::recognise(fs, home.home())?.configured_store() == Some(store) {
+        return Ok(());
+    }
+    write(fs, home, store)
+}
+
+fn write(fs: &dyn Fs, home: &Home, store: &Location) -> Result<()> {
+    fs.create_dir_all(&home.roost_dir())?;
+    publish(fs, &home.roost_dir(), LOCATION, text(home.home(), store).as_bytes())
 }
 
 /// Removes a home's location file, if it has one.

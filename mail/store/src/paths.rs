@@ -83,6 +83,11 @@ impl Home {
     /// Detects the layout of `home`, which may contain a Maildir, be one itself, or have none yet.
     pub fn recognise(fs: &dyn Fs, home: &Path) -> Result<Self> {
         let configured = location::read_location(fs, home, &home.join(STATE_DIRECTORY).join(LOCATION))?;
+        Self::with_store(fs, home, configured)
+    }
+
+    /// Like [`Self::recognise`], as if the home had recorded this store.
+    pub(crate) fn with_store(fs: &dyn Fs, home: &Path, configured: Option<Location>) -> Result<Self> {
         // A Maildir++ is served directly, wherever it is.
         if let Some(at) = configured
             .as_ref()

@@ -212,6 +212,7 @@ impl Account {
         let setup = self.setup()?;
         let epoch = setup.fencing.epoch;
         self.discard_virtual_maps()?;
+        store::location::record(&*self.fs, &setup.home)?;
 
         let mut owner = open(setup)?;
         self.opening.reset(&self.shared.metrics);

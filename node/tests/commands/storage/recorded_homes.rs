@@ -209,6 +209,7 @@ fn a_home_that_was_moved_by_hand_leaves_nothing_that_stops_the_next_user_of_its_
 
     shell(&node, "cd mail/homes/example.org && mv ada grace");
     assert!(node.deliver_to(ADA, "refused").starts_with('4'));
+    assert_eq!(shell(&node, "find mail/homes -path '*/ada/*' -type f"), "");
     APART.set_users(&node, &[GRACE]);
     node.roost(&["account", "rename", ADA, GRACE]).ok();
     node.roost(&["account", "relocate", "-A"]).ok();

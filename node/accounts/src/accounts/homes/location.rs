@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use account::{Owner, Request, Scan, Setup, Snapshot};
-use catalog::{Entry, home_copy};
+use catalog::Entry;
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
 use store::dovecot::{HOME_STORES, Location};
@@ -47,7 +47,6 @@ impl Account {
             if let Err(error) = self.free_former_home(&entry) {
                 tracing::warn!(user = self.user, %error, "cannot remove .roost/account from the former home");
             }
-            home = self.without_stray_location(home)?;
         }
         self.shares.is_new.fetch_or(is_new && entry.applied == 0, Ordering::Relaxed);
         let foreign = if is_new { self.files().store_to_adopt()? } else { None };
@@ -70,7 +69,12 @@ impl Account {
                         self.files().create_dbox(&configured)?;
                     }
                 }
-                home = configured.apply(fs, &self.location.home, &self.files().claimant())?;
+                // A note in a missing home would bind the next user of that place.
+                let bind = match state {
+                    HomeState::Missing => ConfiguredLocation::presume,
+                    HomeState::New | HomeState::Used => ConfiguredLocation::apply,
+                };
+                home = bind(&configured, fs, &self.location.home, &self.files().claimant())?;
             }
             Err(why) if is_new => return Err(why),
             // An unsupported location does not affect an account that already has a store.
@@ -89,20 +93,6 @@ impl Account {
             self.record_placement(entry, &home, state)?;
         }
         Ok(home)
-    }
-
-    /// An account that looks for its missing home records its store there. That must not bind the place's next user.
-    fn without_stray_location(&self, home: Home) -> Result<Home, AccountError> {
-        let fs = &*self.fs;
-        let Some(store) = home.configured_store() else { return Ok(home) };
-        let is_usable =
-            fs.exists(&store.root)? && self.shared.directory.other_holder(&store.root, self.id)?.is_none();
-        if is_usable || home_copy::read(fs, self.home())?.is_some() {
-            return Ok(home);
-        }
-
-        store::location::remove(fs, &home)?;
-        Ok(Home::recognise(fs, self.home())?)
     }
 
     /// Finds the volumes of the home and the store. Fails if one must not be used.

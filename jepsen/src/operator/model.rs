@@ -230,6 +230,16 @@ impl Model {
         }
     }
 
+    /// Records a hand-back at `site`. Mail that was on its way from the other site may now be in a kept account.
+    pub(super) fn hand_back(&mut self, site: SiteId) {
+        for index in 0..self.messages.len() {
+            let Message { owner, site: sent_to, progress, fate, .. } = self.messages[index];
+            if sent_to != site && progress != Progress::Replicated && fate == Fate::Untouched {
+                self.messages[index].fate = self.late_fate(owner);
+            }
+        }
+    }
+
     fn late_fate(&self, owner: PersonId) -> Fate {
         let is_replicated = self.rules.replicated.select(&self.people[owner].address());
         if is_replicated { Fate::Survived } else { Fate::SurvivedLocally }

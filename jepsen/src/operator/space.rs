@@ -4,6 +4,7 @@
 //! encrypted site. An mdbox file is not rewritten for so little, so it may stay while it has any mail that is kept.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use super::clients::TEXT_PREFIX;
 use super::model::{Account, MessageId};
 use super::run::Run;
 use super::site::{PATIENCE, Site};
+use super::volumes::entries;
 use crate::site::node::faketime;
 
 /// Longer than removed mail and deleted accounts stay, and less than what Roost and S3 take for a wrong clock.
@@ -79,12 +81,13 @@ fn purge_later(run: &mut Run) -> Result<()> {
 
 /// The messages in each file.
 fn stored(site: &Site) -> Result<Vec<BTreeSet<MessageId>>> {
+    let held = held_on_other_volumes(site);
     let mut found = Vec::new();
     for volume in site.mail_volumes() {
-        search(&volume, &mut found)?;
+        search(&volume, &held, &mut found)?;
     }
     if let Some(bucket) = &site.bucket {
-        search(Path::new(&bucket.path("data/mail")), &mut found)?;
+        search(Path::new(&bucket.path("data/mail")), &held, &mut found)?;
     }
     Ok(found)
 }
@@ -96,12 +99,22 @@ fn stays_longer(directory: &Path) -> bool {
     directory.ends_with(".roost/jmap") || (is_aside && !is_deleted_account)
 }
 
-/// Skips the files that vanish meanwhile.
-fn search(directory: &Path, found: &mut Vec<BTreeSet<MessageId>>) -> Result<()> {
+/// The names of the directories in which what is set aside for `mail.hold` stays on its volume.
+fn held_on_other_volumes(site: &Site) -> Vec<OsString> {
+    let asides = site.mail_volumes().into_iter().flat_map(|volume| entries(&volume.join(".roost/aside")));
+    let notes = asides.filter(|aside| stays_longer(aside)).flat_map(|aside| entries(&aside));
+    notes
+        .filter(|note| note.extension().is_some_and(|extension| extension == "elsewhere"))
+        .filter_map(|note| note.file_stem().map(ToOwned::to_owned))
+        .collect()
+}
+
+/// Skips the directories in `held`, and the files that vanish meanwhile.
+fn search(directory: &Path, held: &[OsString], found: &mut Vec<BTreeSet<MessageId>>) -> Result<()> {
     for entry in fs::read_dir(directory).into_iter().flatten() {
         let path = entry?.path();
-        if path.is_dir() && !stays_longer(&path) {
-            search(&path, found)?;
+        if path.is_dir() && !stays_longer(&path) && !held.iter().any(|name| path.ends_with(name)) {
+            search(&path, held, found)?;
         } else if let Ok(content) = fs::read(&path) {
             let content = String::from_utf8_lossy(&content);
             let numbers = content.split(TEXT_PREFIX).skip(1).filter_map(|rest| rest.split_once('.'));

@@ -45,7 +45,9 @@ pub(super) fn rename(run: &mut Run) -> Result<Step> {
     }
 
     let command = format!("account rename {} {}", person.address(), address(&name));
-    Rename { person, site, command, name, home, relocates: false }.carry_out(run)?;
+    // On a further volume, the new home may keep a deleted account's files. Only the command then moves the home.
+    let relocates = run.outage.is_none() && !run.sites[site].settings.further_volumes.is_empty();
+    Rename { person, site, command, name, home, relocates }.carry_out(run)?;
     Ok(Step::Taken)
 }
 

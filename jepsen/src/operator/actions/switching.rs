@@ -39,6 +39,7 @@ pub(super) fn go_back(run: &mut Run) -> Result<Step> {
         people.iter().map(|person| run.clients.mailboxes(site, person)).collect::<Result<_>>()?;
 
     run.sites[site].roost("release -A --hand-back")?;
+    run.model().hand_back(site);
     run.sites[site].stop()?;
     let seen = run.sites[site].with_dovecot(|| {
         check_all_kept(run, site, &people, &before)?;

@@ -232,7 +232,7 @@ fn reports_only_kept_accounts(health: &Value) -> bool {
     health["problems"].as_array().is_some_and(|problems| problems.iter().all(is_about_kept))
 }
 
-/// Does what the manual leaves to the operator after a rename, a restore and a copy of a home, if the verdict names it.
+/// Does what the manual leaves to the operator after a rename, a restore, a copy of a home and an unmount, if the verdict names it.
 fn follow_advice(site: &Site, health: &Value) -> Result<()> {
     let problems = health["problems"].as_array().into_iter().flatten();
     let steps: String = problems.filter_map(|problem| problem["next_step"].as_str()).collect();
@@ -242,6 +242,11 @@ fn follow_advice(site: &Site, health: &Value) -> Result<()> {
     }
     if steps.contains(CLAIM) {
         site.claim_if_advised()?;
+    }
+    for mount in site.former_mounts.iter().map(|mount| mount.display()) {
+        if health["problems"].to_string().contains(&format!("the volume {mount} is not mounted")) {
+            site.try_roost(&format!("volume forget {mount}"))?;
+        }
     }
     if health["problems"].to_string().contains(&format!(".{COPY_EXTENSION}")) {
         remove_copies(site)?;

@@ -86,6 +86,8 @@ pub(super) struct Site {
     pub(super) mounts: Vec<Mount>,
     /// A volume whose homes the user database names below [`Self::second_mount_point`].
     pub(super) mounted_twice: Option<Volume>,
+    /// Homes that have been mounts of their own. `roost volume forget` may refuse one until its user has left it.
+    pub(super) former_mounts: Vec<PathBuf>,
     /// Applies from the next start on.
     pub(super) missing_home: MissingHome,
     /// Whether the operator has replaced its files or removed its claim since the last audit. Only then may it need [`CLAIM`].
@@ -143,6 +145,7 @@ impl Site {
             machines: RwLock::new(machines),
             mounts: Vec::new(),
             mounted_twice: None,
+            former_mounts: Vec::new(),
             missing_home: MissingHome::Default,
             may_need_claim: false,
             rush: Rush::default(),

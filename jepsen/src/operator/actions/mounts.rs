@@ -53,6 +53,7 @@ pub(super) fn mount_home_late(run: &mut Run) -> Result<Step> {
     site.note("the home is a plain directory again");
     site.start()?;
     site.try_roost(&format!("volume forget {}", home.display()))?;
+    site.former_mounts.push(home);
     run.audit()?;
     Ok(Step::Taken)
 }

@@ -1,5 +1,6 @@
 //! Mail formats, NFS, compression, encryption, object storage, mbox and retention on running nodes.
 
+mod conversions;
 pub(crate) mod dbox;
 mod deletion;
 mod encryption;

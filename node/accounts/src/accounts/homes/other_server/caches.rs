@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use nfs_compat::EntryKind;
+use nfs_compat::auxiliary::is_in_hold;
 use store::paths::Home;
 
 use super::handover::if_present;
@@ -12,7 +13,8 @@ use crate::accounts::homes::account_files::AccountFiles;
 const CACHE: &str = "dovecot.index.cache";
 
 impl AccountFiles<'_> {
-    /// Blocking. The adoption reads save dates from these files, so it must be over.
+    /// Blocking. The adoption reads save dates from these files, so it must be over. The cache of a deleted mailbox
+    /// expires with it.
     pub fn remove_dovecots_caches(&self) -> Result<(), AccountError> {
         let home = Home::recognise(&**self.fs, self.home())?;
         let Some(store) = self.dovecot_store(&home)? else { return Ok(()) };
@@ -26,7 +28,7 @@ impl AccountFiles<'_> {
                 let path = directory.join(&entry.name);
                 if entry.kind == EntryKind::Directory {
                     directories.push(path);
-                } else if entry.name == CACHE {
+                } else if entry.name == CACHE && !is_in_hold(&path) {
                     if_present(self.fs.unlink_auxiliary(&path))?;
                 }
             }

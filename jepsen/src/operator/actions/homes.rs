@@ -92,8 +92,15 @@ pub(super) fn hand_back_and_adopt(run: &mut Run) -> Result<Step> {
 
     let user = person.address();
     let format = FILE_FORMATS[run.rng.index(FILE_FORMATS.len())];
-    create_empty(&run.sites[site].dir.join("other-server"))?;
-    run.sites[site].roost(&format!("release {user} --hand-back --to {format} other-server"))?;
+    let release = || {
+        create_empty(&run.sites[site].dir.join("other-server"))?;
+        run.sites[site].roost(&format!("release {user} --hand-back --to {format} other-server"))
+    };
+    // An interrupted export has to be removed first.
+    match release() {
+        Err(error) if format!("{error:#}").contains("remove that directory") => release()?,
+        outcome => outcome?,
+    };
     run.model().people[person.id].app_password = None;
 
     run.clients.resume();

@@ -118,8 +118,11 @@ impl Run {
             let output = site.attempt("check")?;
             let health: Value = serde_json::from_slice(&output.stdout)?;
             if !output.status.success() && !reports_only_kept_accounts(&health) {
+                // The cause may be at the peer.
+                for site in &self.sites {
+                    follow_advice(site, &serde_json::from_slice(&site.attempt("check")?.stdout)?)?;
+                }
                 retry_parked(site)?;
-                follow_advice(site, &health)?;
 
                 let problems = health["problems"].as_array().into_iter().flatten();
                 let reasons: Vec<_> = problems.filter_map(|problem| problem["reason"].as_str()).collect();

@@ -92,6 +92,8 @@ pub(super) struct Site {
     pub(super) missing_home: MissingHome,
     /// Whether the operator has replaced its files or removed its claim since the last audit. Only then may it need [`CLAIM`].
     pub(super) may_need_claim: bool,
+    /// Whether its volumes have ever been emptied. Objects from before then can look like those of a later owner, and stay.
+    pub(super) was_emptied: bool,
     /// Both sites have the same.
     pub(super) rush: Rush,
     /// What the next command at either site will meet.
@@ -148,6 +150,7 @@ impl Site {
             former_mounts: Vec::new(),
             missing_home: MissingHome::Default,
             may_need_claim: false,
+            was_emptied: false,
             rush: Rush::default(),
             interruption: Arc::default(),
             proxies,
@@ -199,6 +202,7 @@ impl Site {
 
     pub(super) fn empty_volumes(&mut self) -> Result<()> {
         self.may_need_claim = true;
+        self.was_emptied = true;
         self.volumes().iter().try_for_each(|volume| create_empty(volume))
     }
 

@@ -86,7 +86,7 @@ fn stored(site: &Site) -> Result<Vec<BTreeSet<MessageId>>> {
     for volume in site.mail_volumes() {
         search(&volume, &held, &mut found)?;
     }
-    if let Some(bucket) = &site.bucket {
+    if let Some(bucket) = site.bucket.as_ref().filter(|_| !site.was_emptied) {
         search(Path::new(&bucket.path("data/mail")), &held, &mut found)?;
     }
     Ok(found)

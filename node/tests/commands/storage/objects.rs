@@ -82,7 +82,10 @@ fn a_message_costs_one_put_and_one_get_and_an_outage_loses_nothing() {
 
 #[test]
 fn mail_moves_to_the_bucket_and_back() {
-    let Some((mut node, server, _proxy)) = start("format = \"mdbox\"\nalternative = \"objects\"") else {
+    // With a hold, the message that has just been expunged would get an object too.
+    let Some((mut node, server, _proxy)) =
+        start("format = \"mdbox\"\nalternative = \"objects\"\nhold = \"0s\"")
+    else {
         return;
     };
     fill(&imap(&node));
@@ -131,7 +134,10 @@ fn a_volume_from_before_a_conversion_uses_and_keeps_the_new_objects() {
 
 #[test]
 fn the_object_of_a_later_copy_is_kept_while_the_original_is_missing() {
-    let Some((mut node, server, _proxy)) = start("format = \"objects\"\nobjects.cache = \"0\"") else {
+    // With a hold, the message that has just been expunged would get an object too.
+    let Some((mut node, server, _proxy)) =
+        start("format = \"objects\"\nobjects.cache = \"0\"\nhold = \"0s\"")
+    else {
         return;
     };
     node.save(ADA, "INBOX", "Subject: only\r\n\r\n");

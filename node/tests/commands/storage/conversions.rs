@@ -7,7 +7,7 @@ use crate::fixtures::node::ADA;
 
 #[test]
 fn a_mass_removal_that_a_conversion_interrupts_can_be_undone_from_its_first_message() {
-    for (from, to) in [("mdbox", "sdbox"), ("maildir", "mdbox")] {
+    for (from, to) in [("mdbox", "sdbox"), ("maildir", "mdbox"), ("sdbox", "maildir"), ("mdbox", "maildir")] {
         let node = start_with_mail_keys(&format!("format = \"{from}\""));
         for number in 0..30 {
             deliver(&node, ADA, &number.to_string());

@@ -6,7 +6,7 @@
 //! - Old files are removed only after all of those records are committed.
 //! - No progress is stored. Another run skips the bodies that have the wanted format and encoding.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use model::op::EntryHeader;
@@ -134,7 +134,7 @@ impl Owner {
         let before =
             recorded.unwrap_or_else(|| ConvertedFormat::initial(&fs, &home, self.setup.format.store_type()));
         let format = ConvertedFormat { dbox, ..before.map_err(refused)? };
-        ConvertedFormat::prepare(&*fs, &home, &self.bases_to_keep(now)).map_err(refused)?;
+        ConvertedFormat::prepare(&*fs, &home, &self.needed_bases(now)).map_err(refused)?;
 
         let stamp = self.stamp(now);
         self.issue(
@@ -180,22 +180,6 @@ impl Owner {
             std::cmp::Reverse(state.entry(*entry).map(|known| known.header().save_date))
         });
         running.progress.total = running.seen.len() as u64;
-    }
-
-    /// The bases of the retained messages, and of those that a mass removal may still come to include.
-    fn recoverable_messages(&self, now: Now) -> BTreeMap<EntryId, Arc<str>> {
-        let expiry = self.expiry_time(now);
-        let in_grace = self.image.expunged.iter().filter(|(_, gone)| self.is_in_grace(gone, expiry));
-        let base_of =
-            |entry: EntryId| Some((entry, Arc::clone(&self.image.state.entry(entry)?.header().base)));
-
-        let mut messages = self.retained_messages(now);
-        messages.extend(in_grace.filter_map(|(entry, _)| base_of(*entry)));
-        messages
-    }
-
-    fn bases_to_keep(&self, now: Now) -> Vec<Arc<str>> {
-        self.image.state.placed_bases().chain(self.recoverable_messages(now).into_values()).collect()
     }
 
     /// Returns the new bases.
@@ -313,7 +297,7 @@ impl Owner {
     /// Returns the number of unknown files that remain in a former Maildir.
     fn remove_old_bodies(&self, now: Now, wanted: Conversion) -> nfs_compat::Result<u64> {
         let setup = &self.setup;
-        let needed = self.bases_to_keep(now);
+        let needed = self.needed_bases(now);
         if let Some(dbox) = Arc::clone(&setup.format).into_dbox() {
             dbox.remove_unused_files(&needed, now.unix_s())?;
             dbox.remove_unused_objects(&needed)?;

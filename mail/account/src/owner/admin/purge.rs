@@ -91,9 +91,4 @@ impl Owner {
         });
         freed.map_err(|error| CommitFailure::not_stored(&error).refused())
     }
-
-    /// The base names of all live and retained messages.
-    pub(crate) fn needed_bases(&self, now: Now) -> Vec<Arc<str>> {
-        self.image.state.placed_bases().chain(self.retained_messages(now).into_values()).collect()
-    }
 }

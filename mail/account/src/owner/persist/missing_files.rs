@@ -8,10 +8,10 @@
 //! - On a shared volume, a file that a stale owner may have moved is first searched for everywhere
 //!   ([`crate::owner::persist::stale_renames`]).
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use model::{MailboxId, Stamp};
+use model::{EntryId, MailboxId, Stamp};
 
 use crate::api::Refused;
 use crate::api::now::Now;
@@ -19,6 +19,7 @@ use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::persist::commit::CommitFailure;
 use crate::owner::persist::rescan::entry_in;
+use crate::owner::persist::stale_renames::STALE_VIEW_US;
 use crate::owner::state::writeback_queue::PendingPlacement;
 use crate::snapshot::MessageView;
 
@@ -62,6 +63,31 @@ impl Owner {
             .retire
             .retain(|departed| departed.mailbox != id || seen.contains(&*departed.base));
         Ok(())
+    }
+
+    /// Schedules a second look for a message's file. Returns when the file was first missed.
+    pub(crate) fn note_missed(&mut self, now: Now, id: MailboxId, entry: EntryId) -> u64 {
+        let (_, first_us) = self.scan.missed.entry(entry).or_insert_with(|| {
+            self.timers.missed_unix_us = Some(now.unix_us.saturating_add(STALE_VIEW_US));
+            (id, now.unix_us)
+        });
+        *first_us
+    }
+
+    /// Takes the second look, because no client may ask for another scan.
+    pub(crate) fn rescan_missed_if_due(&mut self, now: Now) {
+        if self.timers.missed_unix_us.take_if(|due| *due <= now.unix_us).is_none() {
+            return;
+        }
+
+        let mailboxes: BTreeSet<_> = self.scan.missed.values().map(|(id, _)| *id).collect();
+        for id in mailboxes {
+            if self.mailbox_exists(id)
+                && let Err(refused) = self.rescan(now, Some(id))
+            {
+                self.log_failure("cannot look again for missing message files", &refused);
+            }
+        }
     }
 
     /// Stops the owner if a shared volume lacks committed records. The volume was then rolled back, so

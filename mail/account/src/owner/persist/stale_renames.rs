@@ -57,7 +57,7 @@ impl Owner {
         let entries: HashSet<_> = missing.iter().map(|message| message.entry).collect();
         self.scan.missed.retain(|entry, (mailbox, _)| *mailbox != id || entries.contains(entry));
         missing.retain(|message| {
-            let (_, first_us) = *self.scan.missed.entry(message.entry).or_insert((id, now.unix_us));
+            let first_us = self.note_missed(now, id, message.entry);
             now.unix_us.saturating_sub(first_us) >= STALE_VIEW_US
         });
     }

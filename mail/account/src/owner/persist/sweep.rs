@@ -6,9 +6,11 @@
 //! Invariant: a sweep that comes late only defers destruction (L-UN).
 
 use std::cell::{Cell, LazyCell};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use model::EntryId;
 use serde::{Deserialize, Serialize};
 use store::format::maildir::named_size;
 
@@ -109,6 +111,23 @@ impl Owner {
         }
     }
 
+    /// The bases of the retained messages, and of those that a mass removal may still come to include.
+    pub(crate) fn recoverable_messages(&self, now: Now) -> BTreeMap<EntryId, Arc<str>> {
+        let expiry = self.expiry_time(now);
+        let in_grace = self.image.expunged.iter().filter(|(_, gone)| self.is_in_grace(gone, expiry));
+        let base_of =
+            |entry: EntryId| Some((entry, Arc::clone(&self.image.state.entry(entry)?.header().base)));
+
+        let mut messages = self.retained_messages(now);
+        messages.extend(in_grace.filter_map(|(entry, _)| base_of(*entry)));
+        messages
+    }
+
+    /// The bases that no sweep, purge or conversion may destroy.
+    pub(crate) fn needed_bases(&self, now: Now) -> Vec<Arc<str>> {
+        self.image.state.placed_bases().chain(self.recoverable_messages(now).into_values()).collect()
+    }
+
     /// Unlinks the unused files that left their mailboxes before a time. Returns the sizes that their names state.
     pub(crate) fn unlink_unused(
         &self,
@@ -116,7 +135,7 @@ impl Owner {
         before_unix_s: i64,
         extent: SweepExtent,
     ) -> nfs_compat::Result<u64> {
-        let held = self.retained_messages(now);
+        let held = self.recoverable_messages(now);
         let state = &self.image.state;
         let foreign = LazyCell::new(|| {
             let bases = state.placed_bases().chain(held.values().cloned());

@@ -53,6 +53,8 @@ pub(crate) struct Timers {
     pub(crate) pack_requested: bool,
     /// Background UID assignment is deferred until this time.
     pub(crate) number_unix_us: Option<u64>,
+    /// When to look again for the files that a scan missed.
+    pub(crate) missed_unix_us: Option<u64>,
     /// For each mailbox, the UID up to which messages were moved out of `new` because a client saw them.
     pub(crate) shown_to: BTreeMap<MailboxId, u32>,
 }
@@ -82,6 +84,7 @@ impl Owner {
             self.adopt_in_background(now);
             self.discard_prepared();
         }
+        self.rescan_missed_if_due(now);
         self.autoexpunge(now);
         if self.has_pending() {
             self.finish_batch(now, Vec::new());
@@ -143,6 +146,7 @@ impl Owner {
             Some(self.next_sweep()),
             self.next_daily_checkpoint(),
             self.timers.number_unix_us,
+            self.timers.missed_unix_us,
             early,
             self.recovery.suspects.next_unix_us(),
             self.next_eviction(),
@@ -312,6 +316,7 @@ impl Owner {
                     "cannot find a message body to move into its mailbox; giving up",
                     &format!("{}: {error}", placing.base),
                 );
+                self.note_missed(now, placing.mailbox, entry);
                 continue;
             }
             tracing::warn!(account = %self.setup.account, %error, "cannot move a message file into its mailbox; will retry");

@@ -132,7 +132,7 @@ impl Owner {
         if more {
             // Recheck these files even if the directory does not change again.
             for message in missing {
-                self.scan.missed.entry(message.entry).or_insert((id, now.unix_us));
+                self.note_missed(now, id, message.entry);
             }
         }
         more

@@ -474,7 +474,11 @@ impl Owner {
     pub(crate) fn commit_merge(&mut self, now: Now) -> Result<(), Refused> {
         self.restore_revived(now);
         self.publish();
-        self.apply_writeback(now);
+        // A checkpoint stores no pending file moves. New directories wait for the commit if they can, because after a
+        // crash they would be adopted as new mailboxes, with new UIDVALIDITY values.
+        if self.image.writeback.has_file_moves() {
+            self.apply_writeback(now);
+        }
 
         let failed = |what: String| Refused::NotStored(what);
         self.sync_placed(now).map_err(|error| failed(error.to_string()))?;
@@ -496,6 +500,7 @@ impl Owner {
             Err(CheckpointFailure::Broken(failure)) => return Err(failure.refused()),
         }
         self.publish();
+        self.apply_writeback(now);
         Ok(())
     }
 

@@ -433,6 +433,10 @@ impl WritebackQueue {
 
     /// Whether all file moves and directory changes are done. Checkpoints do not store those.
     pub(crate) fn is_placed(&self) -> bool {
-        self.place.is_empty() && self.retire.is_empty() && !self.reconcile_all && !self.rearrange
+        !self.has_file_moves() && !self.reconcile_all && !self.rearrange
+    }
+
+    pub(crate) fn has_file_moves(&self) -> bool {
+        !self.place.is_empty() || !self.retire.is_empty()
     }
 }

@@ -110,6 +110,30 @@ fn a_file_that_others_removed_is_expunged() {
     assert_eq!(picture(&owner).texts("INBOX"), []);
 }
 
+#[test]
+fn one_scan_is_enough_to_expunge_a_file_that_others_removed() {
+    for (volume, is_closed) in [(Volume::Shared, true), (Volume::Shared, false), (Volume::Private, false)] {
+        let (mut world, mut owner) = with_message(volume);
+        if is_closed {
+            owner.close(world.now);
+        }
+        drop(owner);
+        let file = files(&world, "new").remove(0);
+        world.fs.unlink(&Path::new(ROOT).join("new").join(file)).unwrap();
+        advance(&mut world);
+
+        let mut owner = world.open();
+        rescan(&mut world, &mut owner);
+        for _ in 0..30 {
+            advance(&mut world);
+            if owner.wants_tick().is_some_and(|due| due <= world.now.unix_us) {
+                owner.tick(world.now);
+            }
+        }
+        assert_eq!(picture(&owner).texts("INBOX"), [], "{volume:?}, closed: {is_closed}");
+    }
+}
+
 /// An NFSv3 client validates a cached listing by the directory's timestamp, which has the granularity of the
 /// server's clock tick. On its own, it never notices a change made in the same tick as the listing.
 #[test]

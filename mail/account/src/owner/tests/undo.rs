@@ -9,12 +9,13 @@ use std::time::Duration;
 use model::SpecialUse;
 use nfs_compat::ErrorKind;
 use nfs_compat::sim::Operation;
+use store::format::dbox::DboxKind;
 
 use super::deleted_mailboxes::{DAY_S, days_pass, files};
 use super::external::rescan;
 use super::sites::{Pair, SimSite, send, send_state};
 use super::world::*;
-use crate::api::admin::{Restore, Restored};
+use crate::api::admin::{Conversion, Restore, Restored};
 use crate::api::fencing::Volume;
 use crate::api::{Change, Expunge, Maintenance, Reply, Request};
 use crate::owner::Owner;
@@ -351,5 +352,23 @@ fn a_purge_of_a_full_volume_spares_only_kept_mail() {
         rescan(&mut account.world, &mut account.owner);
         assert_eq!(files(&account.world, Path::new("/mail/ada/.roost/hold")), left + 1);
         assert_eq!(account.counts(), "INBOX=0");
+    }
+}
+
+#[test]
+fn a_sweep_after_a_conversion_keeps_the_first_messages_of_a_mass_removal() {
+    let conversions =
+        [(StoreKind::Sdbox, None), (StoreKind::Mdbox, None), (StoreKind::Maildir, Some(DboxKind::OfOne))];
+    for (from, to) in conversions {
+        let mut account = Account::with_inbox(from, 30);
+        account.expunge("INBOX", 1..=3);
+
+        let convert = Maintenance::Convert(Conversion::ToFormat(to));
+        while !matches!(account.run(convert.clone()), Reply::Converted(progress) if progress.is_finished) {}
+        account.run(Maintenance::Purge);
+        account.expunge("INBOX", 4..=30);
+
+        assert_eq!(account.undo(0), Undone::All(30), "{from:?}");
+        assert_eq!(account.counts(), "INBOX=30");
     }
 }

@@ -15,6 +15,7 @@ mod homes;
 mod hopping;
 mod in_flight;
 mod kept_mail;
+mod killed_merge;
 mod pending_bodies;
 mod removal_guard;
 mod renumbered;

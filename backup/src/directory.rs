@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use nfs_compat::{EntryKind, Error, ErrorKind, Fs, Result, Space};
+use nfs_compat::{EntryKind, Error, ErrorKind, Fs, IfPresent as _, Result, Space};
 use store::body::Body;
 use store::bucket::{FileTree, Listing};
 
@@ -88,11 +88,11 @@ impl FileTree for Directory {
         self.fs.revalidate(&directory)?;
 
         let mut listing = Listing::default();
-        for entry in if_present(self.fs.read_dir(&directory))?.unwrap_or_default() {
+        for entry in self.fs.read_dir(&directory).if_present()?.unwrap_or_default() {
             let Ok(name) = entry.name.into_string() else { continue };
             if entry.kind == EntryKind::Directory {
                 listing.directories.push(name);
-            } else if let Some(metadata) = if_present(self.fs.metadata(&directory.join(&name)))? {
+            } else if let Some(metadata) = self.fs.metadata(&directory.join(&name)).if_present()? {
                 match metadata.kind {
                     EntryKind::File => listing.files.push((name, metadata.length)),
                     EntryKind::Directory => listing.directories.push(name),
@@ -109,7 +109,7 @@ impl FileTree for Directory {
         self.fs.sync_dir(&directory)?;
 
         for name in names {
-            if_present(self.fs.unlink_auxiliary(&directory.join(name)))?;
+            self.fs.unlink_auxiliary(&directory.join(name)).if_present()?;
         }
         self.fs.sync_dir(&directory)
     }
@@ -119,12 +119,5 @@ impl FileTree for Directory {
             Err(error) if matches!(error.kind, ErrorKind::NotEmpty | ErrorKind::NotFound) => Ok(()),
             removed => removed,
         }
-    }
-}
-
-pub(crate) fn if_present<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.is_not_found() => Ok(None),
-        result => result.map(Some),
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use nfs_compat::IfPresent as _;
 use store::transform::Encoding;
 
 use crate::cipher::Cipher;
-use crate::directory::if_present;
 use crate::names::{ACCOUNTS, Files};
 use crate::{AccountKey, Error, FileTree, Result};
 
@@ -69,7 +69,7 @@ impl Repository {
 
     /// Reads from the marker which site writes here.
     pub fn site(&self) -> Result<String> {
-        let bytes = if_present(self.tree.read(MARKER, 0, MARKER_BYTES_MAX))?;
+        let bytes = self.tree.read(MARKER, 0, MARKER_BYTES_MAX).if_present()?;
         let bytes = bytes.ok_or_else(|| Error::NoMarker(self.address()))?;
         let text = String::from_utf8(bytes).unwrap_or_default();
         let field =
@@ -112,7 +112,7 @@ impl Repository {
     }
 
     pub(crate) fn needs_repair(&self, account: AccountKey) -> Result<bool> {
-        Ok(if_present(self.tree.read(&format!("{REPAIR}/{account}"), 0, 1))?.is_some())
+        Ok(self.tree.read(&format!("{REPAIR}/{account}"), 0, 1).if_present()?.is_some())
     }
 
     /// Does nothing if the backups were opened only for reading.

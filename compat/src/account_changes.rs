@@ -15,13 +15,6 @@ pub struct Builds<'a> {
     pub current: &'a Path,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Homes {
-    Default,
-    /// Release 0.2.0 can share a volume with this build only so: it looks for a default home under the first name.
-    Named,
-}
-
 /// Opens a release's tree after Grace has left, and after `userdb_account` has given Ada's account a new name.
 pub fn after_upgrade(binary: &Path, release: &Path) -> Result<()> {
     let archive = release.join("data/mdbox-stopped.tar.gz");
@@ -77,8 +70,8 @@ pub fn relocation(binary: &Path) -> Result<()> {
 
 /// Runs the release on the first node and this build on the others, and then upgrades that node.
 /// `sites` has the number of nodes of each site.
-pub fn side_by_side(builds: &Builds, sites: &'static [usize], homes: Homes) -> Result<()> {
-    run(prepare(builds.previous, sites, homes)?, |deployment| {
+pub fn side_by_side(builds: &Builds, sites: &'static [usize]) -> Result<()> {
+    run(prepare(builds.previous, sites)?, |deployment| {
         restart(&mut deployment.nodes[1..], builds.current)?;
         for (node, users) in USERS.iter().enumerate() {
             users.fill(deployment)?;
@@ -95,8 +88,8 @@ pub fn side_by_side(builds: &Builds, sites: &'static [usize], homes: Homes) -> R
 }
 
 /// Changes accounts with this build, rolls two sites back, changes other accounts, and upgrades again.
-pub fn across_rollback(builds: &Builds, homes: Homes) -> Result<()> {
-    run(prepare(builds.current, &[1, 1], homes)?, |deployment| {
+pub fn across_rollback(builds: &Builds) -> Result<()> {
+    run(prepare(builds.current, &[1, 1])?, |deployment| {
         USERS.iter().try_for_each(|users| users.fill(deployment))?;
         for (users, next) in USERS.iter().zip([builds.previous, builds.current]) {
             users.change(&deployment.nodes[0])?;
@@ -107,44 +100,6 @@ pub fn across_rollback(builds: &Builds, homes: Homes) -> Result<()> {
         USERS.iter().try_for_each(|users| users.check_reused(deployment))?;
         restart(&mut deployment.nodes, builds.previous)?;
         USERS.iter().try_for_each(|users| users.check_reused(deployment))
-    })
-}
-
-/// Has a rename come up again after the account is deleted, and its former home has gone to the next user.
-/// The release must be 0.2.0, which has no catalog and is sent each change.
-pub fn after_replay(builds: &Builds) -> Result<()> {
-    let deployment = prepare(builds.previous, &[1, 1], Homes::Default)?;
-    let root = deployment.path("data/mail-a").display().to_string();
-    let users = format!("{ADA}:{{PLAIN}}{PASSWORD}\n{LOVELACE}:{{PLAIN}}{PASSWORD}::::{root}/lovelace\n");
-    std::fs::write(deployment.path("users-a"), &users)?;
-
-    // A named home is an absolute path, so the old site needs its own user database.
-    deployment.nodes[0].edit_config("path = \"users\"", "path = \"users-a\"")?;
-
-    run(deployment, |deployment| {
-        restart(&mut deployment.nodes[1..], builds.current)?;
-        let node = &deployment.nodes[1];
-        node.deliver(ADA, "ada")?;
-        expect(deployment, "ada", &["ada"])?;
-        eventually("the account is renamed", || node.json(&format!("account rename {ADA} {LOVELACE}")))?;
-
-        let users = users.replacen('\n', &format!("::::{root}/example.org/ada\n"), 1);
-        std::fs::write(deployment.path("users-a"), users)?;
-        restart(&mut deployment.nodes[..1], builds.previous)?;
-        restart(&mut deployment.nodes[1..], builds.current)?;
-        deployment.nodes[1].deliver(ADA, "successor")?;
-        expect(deployment, "ada", &["successor"])?;
-
-        // A deletion is sent after the renames before it.
-        for _ in 0..2 {
-            deployment.nodes[1].run(&format!("account delete {LOVELACE} --yes"), "")?;
-        }
-        ensure!(!deployment.path("data/mail-a/lovelace").exists(), "the deleted account has a home");
-        ensure!(
-            deployment.path("data/mail-a/example.org/ada/.roost").exists(),
-            "the successor's home has moved"
-        );
-        Ok(())
     })
 }
 
@@ -210,20 +165,11 @@ pub(crate) fn layout(sites: &'static [usize]) -> Layout {
     Layout { sites, format: "maildir", standby: false }
 }
 
-fn prepare(binary: &Path, sites: &'static [usize], homes: Homes) -> Result<Deployment> {
+fn prepare(binary: &Path, sites: &'static [usize]) -> Result<Deployment> {
     let deployment = Deployment::prepare(binary, layout(sites), None, "")?;
     let names = USERS.iter().flat_map(|users| [users.deleted, users.from, users.to]);
-    let lines: Vec<_> =
-        names.clone().map(|user| format!("{}:{{PLAIN}}{PASSWORD}\n", address(user))).collect();
+    let lines: Vec<_> = names.map(|user| format!("{}:{{PLAIN}}{PASSWORD}\n", address(user))).collect();
     std::fs::write(deployment.path("users"), lines.concat())?;
-
-    for node in deployment.nodes.iter().filter(|_| homes == Homes::Named) {
-        let file = format!("users-{}", node.site);
-        let root = deployment.path(&format!("data/mail-{}", node.site));
-        let line = |user| format!("{}:{{PLAIN}}{PASSWORD}::::{}\n", address(user), root.join(user).display());
-        std::fs::write(deployment.path(&file), names.clone().map(line).collect::<String>())?;
-        node.edit_config("path = \"users\"", &format!("path = {file:?}"))?;
-    }
     Ok(deployment)
 }
 

@@ -2,13 +2,11 @@
 //!
 //! Invariant: the guard accepts a change only if the changelog announces it under "Before you upgrade".
 
-use std::path::Path;
-
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::facts::Facts;
-use crate::interface::PARTS;
-use crate::{is_before, releases};
+use crate::interface::{InterfacePart, PARTS};
+use crate::last_release;
 
 const LIST: &str = include_str!("../changes.txt");
 const CHANGELOG: &str = include_str!("../../CHANGELOG.md");
@@ -27,12 +25,10 @@ struct PartFact<'a> {
     fact: &'a str,
 }
 
-/// Turns the facts of a release into those that this build must show.
-pub(crate) fn apply(facts: &mut Facts, release: &Path, part: &str) -> Result<()> {
+/// Turns the facts of the last release into those that this build must show.
+pub(crate) fn apply(facts: &mut Facts, part: &str) -> Result<()> {
     for change in parse(LIST)? {
-        if release.ends_with(change.after) || is_before(release, change.after) {
-            change.apply(facts, part);
-        }
+        change.apply(facts, part);
     }
     Ok(())
 }
@@ -89,28 +85,19 @@ impl Change<'_> {
     }
 
     fn ensure_recorded(&self) -> Result<()> {
-        let mut releases = releases().into_iter().skip_while(|release| !release.ends_with(self.after));
-        let before = releases.next().with_context(|| format!("{} is no release", self.after))?;
-        let next = releases.next();
+        let release = last_release()?;
+        ensure!(release.ends_with(self.after), "{} is not the last release: remove its changes", self.after);
 
-        self.ended.iter().try_for_each(|ended| ended.ensure_recorded(Some(&before)))?;
-        self.begun.iter().try_for_each(|begun| begun.ensure_recorded(next.as_deref()))
+        for PartFact { part, fact } in &self.ended {
+            let file = find_part(part)?.file(&release);
+            ensure!(Facts::read(&file)?.remove(fact), "{} has no such fact: {fact}", file.display());
+        }
+        self.begun.iter().try_for_each(|begun| find_part(begun.part).map(drop))
     }
 }
 
-impl PartFact<'_> {
-    /// `None` stands for this build, which the guard observes itself.
-    fn ensure_recorded(&self, release: Option<&Path>) -> Result<()> {
-        let Self { part, fact } = self;
-        let part = PARTS
-            .iter()
-            .find(|known| known.name == *part)
-            .with_context(|| format!("there is no part {part}"))?;
-        if let Some(file) = release.map(|release| part.file(release)) {
-            ensure!(Facts::read(&file)?.remove(fact), "{} has no such fact: {fact}", file.display());
-        }
-        Ok(())
-    }
+fn find_part(name: &str) -> Result<&'static InterfacePart> {
+    PARTS.iter().find(|part| part.name == name).with_context(|| format!("there is no part {name}"))
 }
 
 /// Without line breaks and bold type.

@@ -1,4 +1,4 @@
-//! The release guard: checks that this build opens the data and keeps the interfaces of every release.
+//! The release guard: checks that this build opens the data of every release, and keeps the interfaces of the last.
 //!
 //! `releases.txt` names the released commits. For each one, `releases/COMMIT` holds what that commit's binary
 //! wrote and answered. The guard treats `roost` as a black box and links none of its code.
@@ -25,6 +25,10 @@ pub fn releases() -> Vec<PathBuf> {
     let lines = include_str!("../releases.txt").lines().map(str::trim);
     let commits = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     commits.map(|commit| Path::new(env!("CARGO_MANIFEST_DIR")).join("releases").join(commit)).collect()
+}
+
+fn last_release() -> anyhow::Result<PathBuf> {
+    releases().pop().ok_or_else(|| anyhow::anyhow!("releases.txt names no release"))
 }
 
 /// The commit of version 0.1.0.

@@ -11,9 +11,7 @@ fn main() -> Result<()> {
     let binary = PathBuf::from(binary).canonicalize().with_context(|| format!("cannot find {binary}"))?;
     let directory = std::path::absolute(Path::new(directory))?;
     // A file that exists is kept, so that a new kind of fixture can be added to an earlier release.
-    for part in
-        interface::PARTS.iter().filter(|part| part.is_in(&directory) && !part.file(&directory).exists())
-    {
+    for part in interface::PARTS.iter().filter(|part| !part.file(&directory).exists()) {
         println!("recording {}", part.name);
         part.record(&binary, &directory).with_context(|| format!("cannot record {}", part.name))?;
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use compat::account_changes::{self, Builds, Homes};
+use compat::account_changes::{self, Builds};
 use compat::{backups, changes, data, interface, jmap, releases};
 use jepsen::server::roost_binary;
 
@@ -30,7 +30,7 @@ fn opens(name: &str) -> Result<()> {
 
 fn keeps(name: &str) -> Result<()> {
     let part = interface::PARTS.iter().find(|part| part.name == name).context("no such part")?;
-    part.check(&roost_binary()?, &releases())
+    part.check(&roost_binary()?)
 }
 
 macro_rules! guards {
@@ -116,7 +116,7 @@ fn a_home_that_release_0_3_0_left_under_a_former_name_is_reported_and_moved() ->
     account_changes::relocation(&roost_binary()?)
 }
 
-/// The start of a test's name tells `cargo xtask` which release to build.
+/// The start of a test's name tells `cargo xtask` to build the last release.
 fn with_release(test: fn(&Builds) -> Result<()>) -> Result<()> {
     let previous = std::env::var("ROOST_PREVIOUS_BIN")
         .context("ROOST_PREVIOUS_BIN must name the release's binary; `cargo xtask qualify` sets it")?;
@@ -134,21 +134,10 @@ macro_rules! beside_a_release {
 }
 
 beside_a_release! {
-    the_last_release_shares_deletions_and_renames_as_a_site: |builds| account_changes::side_by_side(builds, &[1, 1], Homes::Default),
-    the_last_release_shares_deletions_and_renames_as_a_node: |builds| account_changes::side_by_side(builds, &[3], Homes::Default),
-    the_last_release_keeps_deletions_and_renames_after_a_rollback: |builds| account_changes::across_rollback(builds, Homes::Default),
+    the_last_release_shares_deletions_and_renames_as_a_site: |builds| account_changes::side_by_side(builds, &[1, 1]),
+    the_last_release_shares_deletions_and_renames_as_a_node: |builds| account_changes::side_by_side(builds, &[3]),
+    the_last_release_keeps_deletions_and_renames_after_a_rollback: account_changes::across_rollback,
     the_last_release_gets_restored_mail_as_a_site: backups::beside_a_site,
     the_last_release_serves_an_account_that_has_used_jmap: jmap::across_rollback,
     the_last_release_makes_a_site_that_takes_one_copy_of_its_settings: compat::settings::after_upgrade,
-}
-
-// This release has no catalog, no backups and no change log, so the same steps run other code beside it.
-beside_a_release! {
-    release_0_2_0_shares_deletions_and_renames_as_a_site: |builds| account_changes::side_by_side(builds, &[1, 1], Homes::Default),
-    release_0_2_0_shares_deletions_and_renames_as_a_node: |builds| account_changes::side_by_side(builds, &[3], Homes::Default),
-    release_0_2_0_keeps_deletions_and_renames_after_a_rollback: |builds| account_changes::across_rollback(builds, Homes::Named),
-    release_0_2_0_gets_restored_mail_as_a_site: backups::beside_a_site,
-    release_0_2_0_serves_an_account_that_has_used_jmap: jmap::across_rollback,
-    release_0_2_0_is_not_sent_a_rename_twice: account_changes::after_replay,
-    release_0_2_0_is_not_passed_over_by_a_backup_as_a_node: backups::beside_a_node,
 }

@@ -102,8 +102,6 @@ impl Copied {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnRole {
     Used,
-    /// It warns. This is only for the keys that release 0.4.0 accepts there, so that such a file still starts.
-    Ignored,
     Refused,
 }
 

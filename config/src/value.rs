@@ -44,7 +44,13 @@ fn wrong_type<T>(what: &str, value: &DeValue<'_>) -> Result<T, String> {
 }
 
 pub(crate) fn text<'a>(what: &str, value: &'a DeValue<'_>) -> Result<&'a str, String> {
-    value.as_str().map_or_else(|| wrong_type(what, value), Ok)
+    match value.as_str() {
+        None => wrong_type(what, value),
+        Some(text) if text.contains(char::REPLACEMENT_CHARACTER) => {
+            Err("this value is not UTF-8; save the file as UTF-8".to_owned())
+        }
+        Some(text) => Ok(text),
+    }
 }
 
 /// Formats `text` as a TOML basic string.

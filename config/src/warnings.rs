@@ -1,22 +1,6 @@
 //! Settings that are valid, but probably do not do what their author meant.
 
-use crate::{Config, Key, NodeRole, OnRole};
-
-impl Key {
-    /// The warning for a node that has this key in its file, and ignores it.
-    pub fn warning_on(&self, role: NodeRole) -> Option<String> {
-        if self.properties.on_role(role) != OnRole::Ignored {
-            return None;
-        }
-
-        let advice = if self.properties.scope.is_own() {
-            "remove it from this file"
-        } else {
-            "the full nodes enforce their own value, so set it there and remove it from this file"
-        };
-        Some(format!("{} has no effect on an {}: {advice}", self.name, role.name()))
-    }
-}
+use crate::Config;
 
 impl Config {
     /// The virtual mailboxes that lack the messages of another one.

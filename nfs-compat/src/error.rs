@@ -78,6 +78,20 @@ impl Error {
     }
 }
 
+pub trait IfPresent<T> {
+    /// Turns "not found" into `None`.
+    fn if_present(self) -> Result<Option<T>>;
+}
+
+impl<T> IfPresent<T> for Result<T> {
+    fn if_present(self) -> Result<Option<T>> {
+        match self {
+            Err(error) if error.is_not_found() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+}
+
 fn kind_of(error: &std::io::Error) -> ErrorKind {
     use nix::errno::Errno;
     match error.raw_os_error().map(Errno::from_raw) {

@@ -26,7 +26,7 @@ pub mod traffic;
 
 pub use auxiliary::remove_auxiliary_tree;
 pub use disk::DiskFs;
-pub use error::{Error, ErrorKind, Result};
+pub use error::{Error, ErrorKind, IfPresent, Result};
 pub use fs::{DirEntry, EntryKind, File, Fs, Inodes, Metadata, Space};
 pub use identity::{Identity, IdentityFs};
 pub use link_or_copy::link_or_copy;

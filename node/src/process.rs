@@ -117,9 +117,6 @@ fn prepare_site(file: &NodeFile, audience: &Audience, run_as: Option<RunAs>) -> 
 /// Runs an edge or an arbiter.
 fn run_without_mail(file: &NodeFile, run_as: Option<RunAs>, watcher: Option<fn()>) -> Result<()> {
     let config = file.load().map_err(Misconfigured::of_all)?;
-    for warning in file.ignored_keys() {
-        tracing::warn!("{warning}");
-    }
 
     if !config.is_edge() {
         sockets::create_directory(&config.node.state_dir, run_as)?;

@@ -41,14 +41,6 @@ pub enum ReplicationError {
     NotInCatalog,
     #[error("its page of the account catalog is invalid")]
     InvalidCatalog,
-    #[error("{to} has an account already. If it is not needed, run `roost account delete {to} --yes` first")]
-    NameInUse { to: UserName },
-    #[error(
-        "it runs an older release, which would destroy mail that it may be the only site to have: upgrade it, or run `roost account delete` there"
-    )]
-    DeletionWithheld,
-    #[error("site {site} does not answer, and a rename needs all sites that run an older release")]
-    RenameNeedsSite { site: String },
     #[error("it does not answer")]
     Timeout,
     #[error("node {node} has no address")]

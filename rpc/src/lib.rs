@@ -12,6 +12,7 @@ pub mod peer;
 pub mod pki;
 mod read_ahead;
 pub mod relay;
+pub mod release;
 pub mod replication;
 mod revocation;
 mod status;

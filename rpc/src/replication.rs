@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::PeerIdentity;
 use crate::status::text;
-use wire::{RefusalCode, account_change, parcel, receipt, replication_client, replication_server};
+use wire::{RefusalCode, parcel, receipt, replication_client, replication_server};
 
 /// The protocol version, incremented on incompatible changes.
 pub const VERSION: u32 = 1;
@@ -37,8 +37,6 @@ const FRAMES_MAX: usize = 16;
 /// Timeout for the first frame of a stream, which the sender sends immediately.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 const ENTRY_BYTES: usize = 16;
-/// Releases without refusal codes mark and recognize an unknown user by this start of the text. It must not change.
-const UNKNOWN_USER_PREFIX: &str = "there is no user";
 
 /// A heartbeat, which identifies a site and reports its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +51,7 @@ pub struct SiteHeartbeat {
     pub run: u64,
     /// The sending node's uptime.
     pub up_ms: u64,
-    /// `None` if the sender's release has no account catalog.
+    /// `None` while the sender starts.
     pub catalog: Option<CatalogDigests>,
     pub is_refilling: bool,
     /// True if the sender has ever heard from the receiving site while that was not being refilled.
@@ -93,31 +91,10 @@ pub struct StreamOpening {
     pub account: Bytes,
     /// The generation that is sent: the time of the deletion before it, or 0.
     pub deleted_us: u64,
-    /// The account's encoded catalog record. Empty if not reported.
+    /// The account's encoded catalog record.
     pub record: Bytes,
     /// True if the sender has found that `user` does not lead to the account in its own user database.
     pub has_no_user: bool,
-}
-
-/// An operator's change to a whole account, as release 0.2.0 sends and expects it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AccountChange {
-    pub user: String,
-    /// The name that the account's id is derived from.
-    pub account: String,
-    pub change: Change,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    Delete {
-        at_us: u64,
-    },
-    /// User `to` gets the account, and the old user name gets the new account `successor`.
-    Rename {
-        to: String,
-        successor: String,
-    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,7 +165,7 @@ impl Receipt {
     }
 
     pub fn unknown_user(user: &str) -> Self {
-        Self::UnknownUser(format!("{UNKNOWN_USER_PREFIX} {user} here: both sites need the same users"))
+        Self::UnknownUser(format!("there is no user {user} here: both sites need the same users"))
     }
 
     pub fn unavailable(error: impl std::fmt::Display) -> Self {
@@ -258,40 +235,17 @@ pub async fn pull(channel: Channel, shards: &[u8]) -> Result<CatalogPage, SiteCa
     Ok(CatalogPage { digests: page.digests, shards: page.shards as usize, records: page.records })
 }
 
-/// Asks a node to carry out an account's record. Returns `None` if its release has no catalog.
-pub async fn announce(channel: Channel, record: Bytes) -> Result<Option<Receipt>, SiteCallError> {
+/// Asks a node to carry out an account's record.
+pub async fn announce(channel: Channel, record: Bytes) -> Result<Receipt, SiteCallError> {
     let mut client = replication_client::ReplicationClient::new(channel);
-    let receipt = match client.announce(wire::Announcement { record }).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(None),
-        receipt => receipt?.into_inner(),
-    };
-    Receipt::from_wire(receipt).map(Some).ok_or_else(|| SiteCallError("its answer is empty".into()))
-}
-
-/// Asks a site to apply a change. [`Receipt::Joined`] means that it is done.
-pub async fn change(channel: Channel, change: AccountChange) -> Result<Receipt, SiteCallError> {
-    let AccountChange { user, account, change } = change;
-    let change = Some(match change {
-        Change::Delete { at_us } => account_change::Change::DeletedUs(at_us),
-        Change::Rename { to, successor } => account_change::Change::Rename(wire::Rename { to, successor }),
-    });
-    let mut client = replication_client::ReplicationClient::new(channel);
-    let receipt = match client.change(wire::AccountChange { user, account, change }).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            return Err(SiteCallError("it runs a release that cannot delete or rename accounts".into()));
-        }
-        receipt => receipt?.into_inner(),
-    };
+    let receipt = client.announce(wire::Announcement { record }).await?.into_inner();
     Receipt::from_wire(receipt).ok_or_else(|| SiteCallError("its answer is empty".into()))
 }
 
-/// Asks a site whether it has sent all its accounts to this one. A release that cannot tell is not waited for.
+/// Asks a site whether it has sent all its accounts to this one.
 pub async fn has_sent_all(channel: Channel) -> Result<bool, SiteCallError> {
     let mut client = replication_client::ReplicationClient::new(channel);
-    match client.refill(wire::RefillQuery {}).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
-        reply => Ok(reply?.into_inner().complete),
-    }
+    Ok(client.refill(wire::RefillQuery {}).await?.into_inner().complete)
 }
 
 /// Asks whether a site's user database has a recipient that the site replicates with this one.
@@ -302,6 +256,7 @@ pub async fn knows_recipient(
 ) -> Result<bool, SiteCallError> {
     let query = wire::RecipientQuery { address: address.to_owned(), bare: bare.map(str::to_owned) };
     match replication_client::ReplicationClient::new(channel).recipient(query).await {
+        // Release 0.5.0 does not know the call.
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(false),
         reply => Ok(reply?.into_inner().known),
     }
@@ -322,7 +277,6 @@ pub async fn survey(channel: Channel, accounts: &[SurveyedAccount]) -> Result<Ve
 pub struct ReplicationCall {
     frames: mpsc::Sender<wire::Parcel>,
     receipts: Streaming<wire::Receipt>,
-    compares: bool,
 }
 
 impl ReplicationCall {
@@ -346,7 +300,7 @@ impl ReplicationCall {
             .max_decoding_message_size(FRAME_BYTES_MAX)
             .max_encoding_message_size(FRAME_BYTES_MAX);
         let receipts = client.ship(ReceiverStream::new(frames)).await?.into_inner();
-        Ok(Self { frames: sender, receipts, compares: false })
+        Ok(Self { frames: sender, receipts })
     }
 
     pub async fn send(&self, frame: ReplicationFrame) -> Result<(), SiteCallError> {
@@ -358,15 +312,9 @@ impl ReplicationCall {
 
     pub async fn receipt(&mut self) -> Result<Receipt, SiteCallError> {
         let receipt = self.receipts.message().await?;
-        self.compares |= receipt.as_ref().is_some_and(|receipt| receipt.compares);
         receipt
             .and_then(Receipt::from_wire)
             .ok_or_else(|| SiteCallError("the replication stream was closed".into()))
-    }
-
-    /// True if the peer's receipts say that it supports state comparison.
-    pub fn supports_compare(&self) -> bool {
-        self.compares
     }
 }
 
@@ -382,12 +330,6 @@ pub trait Handler: Send + Sync + 'static {
 
     fn announce(&self, from: PeerIdentity, record: Bytes)
     -> impl Future<Output = Result<(), Receipt>> + Send;
-
-    fn change(
-        &self,
-        from: PeerIdentity,
-        change: AccountChange,
-    ) -> impl Future<Output = Result<(), Receipt>> + Send;
 
     /// Whether every node of this site has sent all its accounts to the caller's site.
     fn has_sent_all(&self, to: PeerIdentity) -> impl Future<Output = bool> + Send;
@@ -478,20 +420,6 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
             .map_err(|why| Status::failed_precondition(why.0))?;
         let answer = self.handler.on_heartbeat(caller, greeting).map_err(Status::failed_precondition)?;
         Ok(Response::new(answer.to_wire()))
-    }
-
-    async fn change(&self, request: Request<wire::AccountChange>) -> Result<Response<wire::Receipt>, Status> {
-        let from = self.caller(&request)?;
-        let wire::AccountChange { user, account, change } = request.into_inner();
-        let change = match change.ok_or_else(|| Status::unimplemented("an unknown change"))? {
-            account_change::Change::DeletedUs(at_us) => Change::Delete { at_us },
-            account_change::Change::Rename(wire::Rename { to, successor }) => {
-                Change::Rename { to, successor }
-            }
-        };
-        let handler = Arc::clone(&self.handler);
-        finish_change(async move { handler.change(from, AccountChange { user, account, change }).await })
-            .await
     }
 
     async fn announce(
@@ -732,9 +660,6 @@ impl Receipt {
             receipt::Receipt::Unavailable(why) if receipt.passes => Self::NotYet(why),
             receipt::Receipt::Unavailable(why) => match RefusalCode::try_from(receipt.code) {
                 Ok(RefusalCode::UnknownUser) => Self::UnknownUser(why),
-                Ok(RefusalCode::Unspecified) if why.starts_with(UNKNOWN_USER_PREFIX) => {
-                    Self::UnknownUser(why)
-                }
                 Ok(RefusalCode::Unspecified | RefusalCode::Other) | Err(_) => Self::Unavailable(why),
             },
             receipt::Receipt::Answer(answer) => Self::Answer(answer),
@@ -810,15 +735,6 @@ mod tests {
 
     const NO_ADA: &str = "there is no user ada here: both sites need the same users";
 
-    /// A refusal as releases without codes define it.
-    #[derive(PartialEq, Message)]
-    struct RefusalWithoutCode {
-        #[prost(string, tag = "3")]
-        unavailable: String,
-        #[prost(bool, tag = "14")]
-        passes: bool,
-    }
-
     fn receive(sent: &impl Message) -> Receipt {
         Receipt::from_wire(wire::Receipt::decode(&*sent.encode_to_vec()).unwrap()).unwrap()
     }
@@ -832,21 +748,6 @@ mod tests {
         ] {
             assert_eq!(receive(&receipt.clone().into_wire()), receipt);
         }
-    }
-
-    #[test]
-    fn a_refusal_without_a_code_is_recognized_by_its_text() {
-        let received = |why: &str, passes| receive(&RefusalWithoutCode { unavailable: why.into(), passes });
-        assert_eq!(received(NO_ADA, false), Receipt::unknown_user("ada"));
-        assert_eq!(received(NO_ADA, true), Receipt::not_yet(NO_ADA));
-        assert_eq!(received("paused", false), Receipt::unavailable("paused"));
-    }
-
-    #[test]
-    fn a_release_without_codes_gets_the_text_that_it_recognizes() {
-        let sent = Receipt::unknown_user("ada").into_wire().encode_to_vec();
-        let expected = RefusalWithoutCode { unavailable: NO_ADA.into(), passes: false };
-        assert_eq!(RefusalWithoutCode::decode(&*sent).unwrap(), expected);
     }
 
     #[test]

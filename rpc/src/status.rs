@@ -5,6 +5,8 @@ use std::io;
 
 use tonic::{Code, Status};
 
+use crate::release::TOO_OLD;
+
 /// True if the peer explicitly refused the call. With any other status, the peer may have executed it.
 pub(crate) fn is_refusal(status: &Status) -> bool {
     match status.code() {
@@ -44,5 +46,9 @@ pub(crate) fn is_connection_refused(status: &Status) -> bool {
 
 /// The status as text for an operator: its message, or its code if the message is empty.
 pub(crate) fn text(status: &Status) -> String {
-    if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() }
+    match status.message() {
+        "" if status.code() == Code::Unimplemented => TOO_OLD.to_owned(),
+        "" => status.code().to_string(),
+        message => message.to_owned(),
+    }
 }

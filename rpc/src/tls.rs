@@ -294,7 +294,7 @@ impl NodeTlsState {
         trust: Trust,
     ) -> Result<Self, TlsError> {
         let trust = Arc::new(trust);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = tls_trust::provider();
         let algorithms = provider.signature_verification_algorithms;
         let server = |chain, is_mandatory, protocols: &[&[u8]]| {
             let verifier = PeerClientVerifier { trust: Arc::clone(&trust), algorithms, is_mandatory };
@@ -414,7 +414,7 @@ impl Trust {
             TlsError::NotSigned(identity.clone(), error)
         };
         let parsed = ParsedCertificate::try_from(certificate).map_err(not_signed)?;
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = tls_trust::provider().signature_verification_algorithms;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms.all)
             .map_err(not_signed)?;
         self.check_key(certificate)?;
@@ -465,7 +465,7 @@ fn pinned_trust(site: &str, ca: &CaFingerprint, chain: &[CertificateDer<'_>]) ->
 
 /// A connector for a machine that has no certificate yet.
 pub(crate) fn pinned_connector(site: &str, ca: CaFingerprint) -> Result<TlsConnector, TlsError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = tls_trust::provider();
     let verifier = Arc::new(PeerServerVerifier {
         wanted: ExpectedPeer::Pinned { site: site.to_owned(), ca },
         trust: Arc::default(),

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::PeerIdentity;
 
@@ -20,8 +20,6 @@ pub enum TreeView {
     Other,
     /// The node's volume failed or did not answer.
     Unreadable,
-    /// The node runs a release without this call.
-    Unsupported,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,13 +36,7 @@ pub trait Handler: Send + Sync + 'static {
 /// Returns `None` if the node cannot be reached.
 pub async fn find(channel: Channel, marker: u64) -> Option<Sighting> {
     let mut client = wire::tree_client::TreeClient::new(channel);
-    let reply = match client.find(wire::Marker { number: marker }).await {
-        Ok(reply) => reply.into_inner(),
-        Err(status) if status.code() == Code::Unimplemented => {
-            return Some(Sighting { view: TreeView::Unsupported, is_serving: true });
-        }
-        Err(_) => return None,
-    };
+    let reply = client.find(wire::Marker { number: marker }).await.ok()?.into_inner();
 
     let view = match reply.found {
         Some(true) => TreeView::Same,
@@ -79,7 +71,7 @@ impl<H: Handler> wire::tree_server::Tree for Receiver<H> {
         let found = match sighting.view {
             TreeView::Same => Some(true),
             TreeView::Other => Some(false),
-            TreeView::Unreadable | TreeView::Unsupported => None,
+            TreeView::Unreadable => None,
         };
         Ok(Response::new(wire::Sighting { found, serving: sighting.is_serving }))
     }

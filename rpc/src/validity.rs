@@ -32,11 +32,6 @@ impl Validity {
         Some(Self { start, expiry: not_after.as_secs().try_into().ok()? })
     }
 
-    /// For a certificate of which only the expiry is known.
-    pub fn until(expiry: i64) -> Self {
-        Self { start: 0, expiry }
-    }
-
     /// From this time on, the renewal is overdue.
     pub fn renewal_deadline(self) -> i64 {
         self.expiry - ((self.expiry - self.start) / RENEWAL_LEAD_SHARE).min(RENEWAL_LEAD_S_MAX)

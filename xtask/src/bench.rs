@@ -33,7 +33,7 @@ const TIMED: [&str; 16] = [
 ];
 
 pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {
-    let server = server_binary(root, profile(options))?;
+    let server = given_server().map_or_else(|| build(root, profile(options), "roost"), Ok)?;
     if options.iter().any(|option| option.trim_start_matches("--only=") == "jmap") {
         unpacked::unpack_if_possible(root, &CYRUS)?;
     }
@@ -49,16 +49,8 @@ pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// The full benchmark gives the published figures, so it measures the build that packages have.
 fn profile(options: &[&str]) -> &'static str {
-    let has = |name: &str| options.iter().any(|option| option.starts_with(name));
-    if has("--profile") {
-        "profiling"
-    } else if ["--only", "--quick", "--messages", "--list", "--help", "compare-modes"].into_iter().any(has) {
-        "release"
-    } else {
-        "dist"
-    }
+    if options.iter().any(|option| option.starts_with("--profile")) { "profiling" } else { "release" }
 }
 
 /// Runs the timed tests one at a time, prints their times, and fails if one reaches its limit.
@@ -83,17 +75,12 @@ pub(crate) fn time_limits(root: &Path) -> Result<()> {
     report.conclude()
 }
 
-pub(crate) fn server_binary(root: &Path, profile: &str) -> Result<PathBuf> {
-    std::env::var_os(SERVER).map_or_else(|| build(root, profile, "roost"), |server| Ok(server.into()))
+/// The binary that the caller has named in place of a build.
+pub(crate) fn given_server() -> Option<PathBuf> {
+    std::env::var_os(SERVER).map(PathBuf::from)
 }
 
 fn build(root: &Path, profile: &str, package: &str) -> Result<PathBuf> {
-    let mut arguments = vec!["build", "--profile", profile, "--package", package];
-    // A package has no feature that only tests need. The other profiles share the crates of `cargo build`.
-    if profile != "dist" {
-        arguments.push(crate::features::SELECT);
-    }
-
-    cargo::run(root, &arguments)?;
+    cargo::run(root, &["build", "--profile", profile, "--package", package, crate::features::SELECT])?;
     Ok(cargo::target_directory(root).join(profile).join(package))
 }

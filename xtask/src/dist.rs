@@ -1,8 +1,8 @@
-//! `cargo xtask package` builds a .deb, a tarball and, if `rpmbuild` is installed, an RPM from the `dist` build and the files in `packaging/`.
+//! `cargo xtask package` builds a .deb, a tarball and, if `rpmbuild` is installed, an RPM from the release build and the files in `packaging/`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
@@ -34,7 +34,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 
 pub(crate) fn run(root: &Path) -> Result<()> {
-    let binary = bench::server_binary(root, "dist")?;
+    let binary = bench::given_server().map_or_else(|| build(root), Ok)?;
     let dist = cargo::target_directory(root).join("dist");
     let name = format!("roost-{}-{}-linux", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     let tree = dist.join(&name);
@@ -140,4 +140,10 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     fs::create_dir_all(path.with_file_name(""))?;
     fs::write(path, content)?;
     Ok(fs::set_permissions(path, fs::Permissions::from_mode(mode))?)
+}
+
+/// A package has no feature that only tests need.
+fn build(root: &Path) -> Result<PathBuf> {
+    cargo::run(root, &["build", "--release", "--package", "roost"])?;
+    Ok(cargo::target_directory(root).join("release/roost"))
 }

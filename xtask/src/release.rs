@@ -10,22 +10,6 @@ use crate::runner::Job;
 use crate::{cargo, features};
 
 const LIST: &str = "compat/releases.txt";
-/// The commit of version 0.2.0.
-const V0_2: &str = "e406ce9";
-
-/// The release that a test runs beside this build. The start of the test's name says which.
-#[derive(Clone, Copy)]
-enum Previous {
-    Last,
-    Commit(&'static str),
-}
-
-impl Previous {
-    fn of(job: &Job) -> Option<Self> {
-        let prefixes = [("::the_last_release_", Self::Last), ("::release_0_2_0_", Self::Commit(V0_2))];
-        prefixes.into_iter().find(|(prefix, _)| job.name.contains(prefix)).map(|(_, release)| release)
-    }
-}
 
 /// `cargo xtask release`: records the fixtures of a commit with its own binary, and adds it to the list.
 /// Fixtures that exist are kept.
@@ -42,18 +26,17 @@ pub(crate) fn record(root: &Path, revision: &str) -> Result<()> {
     if !list.lines().any(|line| line == commit) {
         fs::write(root.join(LIST), format!("{list}{commit}\n"))?;
     }
-    println!("recorded {commit}; commit {LIST} and {}", fixtures.display());
+    println!(
+        "recorded {commit}; remove the `interface` of the release before, and its entries in compat/changes.txt. Then commit {LIST} and {}",
+        fixtures.display()
+    );
     Ok(())
 }
 
-/// Builds the releases that the jobs need, and gives each job the path of its own.
+/// Builds the last release if a job needs it, and gives those jobs its path.
 pub(crate) fn provide_previous(root: &Path, jobs: &mut [Job]) -> Result<()> {
-    for job in jobs {
-        let binary = match Previous::of(job) {
-            Some(Previous::Last) => build(root, &last_commit(root)?)?,
-            Some(Previous::Commit(commit)) => build(root, commit)?,
-            None => continue,
-        };
+    for job in jobs.iter_mut().filter(|job| job.name.contains("::the_last_release_")) {
+        let binary = build(root, &last_commit(root)?)?;
         job.environment.insert("ROOST_PREVIOUS_BIN".into(), binary.display().to_string());
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Released interfaces: commands, flags, exit codes, configuration keys, JSON fields, metrics, routes and capabilities.
 //!
-//! Each part observes a binary and states facts, which `interface/NAME.txt` keeps for a release. No fact contains
+//! Each part observes a binary and states facts, which `interface/NAME.txt` keeps for the last release. No fact contains
 //! help text or a message, so wording is free to change.
 
 mod api;
@@ -23,12 +23,10 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::facts::Facts;
-use crate::{V0_1, V0_2, V0_3, V0_4, changes, is_before};
+use crate::{changes, last_release};
 
 pub struct InterfacePart {
     pub name: &'static str,
-    /// The first release that has it.
-    since: &'static str,
     observe: fn(&Path) -> Result<Facts>,
     additions: Additions,
 }
@@ -41,30 +39,25 @@ enum Additions {
 }
 
 pub const PARTS: [InterfacePart; 11] = [
-    InterfacePart::new("commands", V0_1, commands::observe),
-    InterfacePart::new("configuration", V0_1, configuration::observe),
-    InterfacePart::new("capabilities", V0_1, capabilities::observe),
-    InterfacePart::new("outputs", V0_1, scenario::observe),
-    InterfacePart::new("api", V0_2, api::observe),
-    InterfacePart::new("doveadm", V0_2, doveadm::observe),
-    InterfacePart::new("doveadm-http", V0_3, doveadm_http::observe),
-    InterfacePart::new("jmap", V0_3, jmap::observe),
-    InterfacePart::new("setup", V0_3, setup::observe),
-    InterfacePart::new("starts", V0_4, starts::observe),
-    InterfacePart { additions: Additions::AreChanges, ..InterfacePart::new("init", V0_4, init::observe) },
+    InterfacePart::new("commands", commands::observe),
+    InterfacePart::new("configuration", configuration::observe),
+    InterfacePart::new("capabilities", capabilities::observe),
+    InterfacePart::new("outputs", scenario::observe),
+    InterfacePart::new("api", api::observe),
+    InterfacePart::new("doveadm", doveadm::observe),
+    InterfacePart::new("doveadm-http", doveadm_http::observe),
+    InterfacePart::new("jmap", jmap::observe),
+    InterfacePart::new("setup", setup::observe),
+    InterfacePart::new("starts", starts::observe),
+    InterfacePart { additions: Additions::AreChanges, ..InterfacePart::new("init", init::observe) },
 ];
 
 /// Settings for a dictionary named `notes`.
 const DICTIONARY: &str = "[[dict]]\nname = 'notes'\ndriver = 'directory'\npath = 'data'\n";
 
 impl InterfacePart {
-    const fn new(name: &'static str, since: &'static str, observe: fn(&Path) -> Result<Facts>) -> Self {
-        Self { name, since, observe, additions: Additions::Free }
-    }
-
-    /// Whether a release must have this part.
-    pub fn is_in(&self, release: &Path) -> bool {
-        !is_before(release, self.since)
+    const fn new(name: &'static str, observe: fn(&Path) -> Result<Facts>) -> Self {
+        Self { name, observe, additions: Additions::Free }
     }
 
     pub fn file(&self, release: &Path) -> PathBuf {
@@ -77,20 +70,17 @@ impl InterfacePart {
         facts.write(&self.file(release))
     }
 
-    /// Checks that `binary` keeps this part of the interface of each release, apart from the deliberate changes.
-    pub fn check(&self, binary: &Path, releases: &[PathBuf]) -> Result<()> {
+    /// Checks that `binary` keeps this part of the last release's interface, apart from the deliberate changes.
+    pub fn check(&self, binary: &Path) -> Result<()> {
         let facts = (self.observe)(binary)?;
-        for release in releases.iter().filter(|release| self.is_in(release)) {
-            let file = self.file(release);
-            self.compare(&facts, release)
-                .with_context(|| format!("this build is incompatible with {}", file.display()))?;
-        }
-        Ok(())
+        let file = self.file(&last_release()?);
+        self.compare(&facts, &file)
+            .with_context(|| format!("this build is incompatible with {}", file.display()))
     }
 
-    fn compare(&self, facts: &Facts, release: &Path) -> Result<()> {
-        let mut expected = Facts::read(&self.file(release))?;
-        changes::apply(&mut expected, release, self.name)?;
+    fn compare(&self, facts: &Facts, file: &Path) -> Result<()> {
+        let mut expected = Facts::read(file)?;
+        changes::apply(&mut expected, self.name)?;
 
         facts.ensure_includes(&expected)?;
         if self.additions == Additions::AreChanges {

@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use lines::unquote;
-pub use parser::{read_config, read_extension, read_text};
+pub use parser::{check_line, read_config, read_extension, read_text, read_value};
 
 /// Reads a file that a configuration names.
 pub type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<Vec<u8>>;

@@ -30,15 +30,24 @@ pub fn read_extension(file: &Path, read: ReadFile<'_>) -> Result<Block, ConfErro
     Parser { read, expands: false, root: Block::default(), open: Vec::new() }.finish(file)
 }
 
-/// Reads UTF-8, with or without a byte order mark, or else Latin-1.
+/// A byte that is no UTF-8 becomes U+FFFD, which [`check_line`] refuses outside comments.
 pub fn read_text(file: &Path, read: ReadFile<'_>) -> Result<String, ConfError> {
-    let bytes = read(file)?;
-    if bytes.contains(&0) {
-        let why = "the file is binary or in UTF-16: save it as UTF-8";
-        return Err(ConfError::Syntax { file: file.to_owned(), line: 1, why });
+    Ok(encoding_rs::UTF_8.decode(&read(file)?).0.into_owned())
+}
+
+/// Reads a file that is one value.
+pub fn read_value(file: &Path, read: ReadFile<'_>) -> Result<String, ConfError> {
+    let text = read_text(file, read)?;
+    (1..).zip(text.lines()).try_for_each(|(line, text)| check_line(file, line, text))?;
+    Ok(text.trim().to_owned())
+}
+
+pub fn check_line(file: &Path, line: usize, text: &str) -> Result<(), ConfError> {
+    if text.contains(['\0', char::REPLACEMENT_CHARACTER]) {
+        let why = "this line is not UTF-8; save the file as UTF-8";
+        return Err(ConfError::Syntax { file: file.to_owned(), line, why });
     }
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
-    Ok(String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect()))
+    Ok(())
 }
 
 struct Parser<'a> {
@@ -63,6 +72,8 @@ impl Parser<'_> {
         let syntax = |line, why| Err(ConfError::Syntax { file: file.to_owned(), line, why });
 
         for (line, text) in logical_lines(text) {
+            check_line(file, line, &text)?;
+
             let (word, rest) = text.split_once([' ', '\t']).unwrap_or((&text, ""));
             if depth.max(self.open.len()) > DEPTH_MAX {
                 return syntax(line, "includes or blocks are nested too deeply");
@@ -116,8 +127,8 @@ impl Parser<'_> {
         if let Some(path) = text.strip_prefix('<').filter(|path| *path != ">") {
             let path = file.with_file_name(path.trim());
             let is_pem = ["ssl", "crypt", "_file"].iter().any(|word| key.contains(word));
-            let text = if is_pem { None } else { read_text(&path, self.read).ok() };
-            return text.map_or_else(|| format!("<{}", path.display()), |text| text.trim().to_owned());
+            let text = if is_pem { None } else { read_value(&path, self.read).ok() };
+            return text.unwrap_or_else(|| format!("<{}", path.display()));
         }
 
         let own = self.current().get(key).map(str::to_owned);

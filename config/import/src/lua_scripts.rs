@@ -34,7 +34,7 @@ impl Importer {
             &settings.take("file").or(block.take_any(&["lua_file", "file"])).ok_or("it names no script")?,
         );
         let script = std::fs::read(&path).map_err(|error| format!("cannot read its script: {error}"))?;
-        let script = String::from_utf8_lossy(&script);
+        let (script, ..) = encoding_rs::UTF_8.decode(&script);
         let code = Code::of(&script);
 
         if let Some(obstacle) = code.obstacle(path.as_ref()) {

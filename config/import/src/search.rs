@@ -123,7 +123,6 @@ impl Importer {
         let mut mailboxes = Vec::new();
         let mut searches = vec![String::new()];
         for line in text
-            .trim_start_matches('\u{feff}')
             .split(['\r', '\n'])
             .filter(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#'))
         {
@@ -174,12 +173,7 @@ fn find_definitions(directory: &Path, levels: &[String], found: &mut Vec<(String
     if let Ok(bytes) = read_file(&directory.join("dovecot-virtual"))
         && !levels.is_empty()
     {
-        // Text that is not UTF-8 is read as Latin-1.
-        found.push((
-            levels.join("/"),
-            String::from_utf8(bytes)
-                .unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect()),
-        ));
+        found.push((levels.join("/"), encoding_rs::UTF_8.decode(&bytes).0.into_owned()));
     }
     if levels.len() >= LEVELS_MAX {
         return;

@@ -41,7 +41,6 @@ pub fn parse(text: &str, path: &Path) -> Result<Config, Vec<ConfigError>> {
 }
 
 fn read(text: &str, path: &Path, check: fn(&Config, &mut Reader<'_>)) -> Result<Config, Vec<ConfigError>> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut reader = Reader::new(text, path);
     let (mut table, errors) = DeTable::parse_recoverable(text);
     for error in errors {

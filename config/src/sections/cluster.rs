@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Config;
 use crate::check::{check_duration, check_key_pair, is_host_and_port, is_label};
 use crate::file::Reader;
-use crate::key::OnRole::{Ignored, Used};
+use crate::key::OnRole::Used;
 use crate::key::{Copied, Reload, Scope};
 use crate::named::{IdentityFile, RevocationFile};
 use crate::section::{Tables, section};
@@ -25,18 +25,17 @@ section! {
         #[key(scope = Scope::Node, edge = Used, arbiter = Used)]
         site: String = "a".to_owned(),
         /// Duration of a node's lease. Other nodes take over a silent node's accounts after it expires.
-        #[key(edge = Ignored, arbiter = Used)]
+        #[key(arbiter = Used)]
         lease: Duration = Duration::from_secs(5),
         /// How long sessions continue read-only after the lease expires because the site has no quorum.
         /// Clients are notified, and are disconnected after this time. "0s" disconnects them at once.
-        #[key(edge = Ignored, arbiter = Ignored)]
         frozen_read_max: Duration = Duration::from_mins(1),
         /// Number of Raft groups across which accounts are sharded. It is fixed when the site is created.
-        #[key(scope = Scope::Node, edge = Ignored, arbiter = Used)]
+        #[key(scope = Scope::Node, arbiter = Used)]
         groups: u16 = 1,
         /// The most members that vote, from 3. Without it, all do. The others serve accounts too, but no commit waits
         /// for them. The leader gives the vote of a member that has been silent for three leases to one that is up.
-        #[key(edge = Ignored, arbiter = Used, reload = Reload::Live)]
+        #[key(arbiter = Used, reload = Reload::Live)]
         voters: Option<u8> = None,
         /// The Raft members of this site. With at most one entry, the node runs an embedded single-node Raft.
         /// A new site forms automatically once a majority of its members is up. A running site admits a new node that

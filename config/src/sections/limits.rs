@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::check::{check_duration, check_memory};
 use crate::file::Reader;
-use crate::key::OnRole::{Ignored, Used};
+use crate::key::OnRole::Used;
 use crate::key::{Copied, Scope};
 use crate::section::section;
 use crate::value::Size;
@@ -39,7 +39,7 @@ section! {
         account_memory: Size = Size::mebibytes(1024),
         /// Maximum threads that change accounts, and as many again that read mail. They start on demand, and mostly
         /// wait for the volume. It is reduced if the open file limit is too low.
-        #[key(scope = Scope::SiteOrNode, edge = Ignored)]
+        #[key(scope = Scope::SiteOrNode)]
         account_threads: u32 = 256,
         /// Maximum unauthenticated connections per address.
         #[key(edge = Used)]
@@ -48,10 +48,9 @@ section! {
         mailboxes: u32 = 10_000,
         /// Percentage of the mail volume to keep free. With less free space, deliveries, APPEND and COPY are
         /// refused, but deletion still works.
-        #[key(copied = Copied::AtFirst, edge = Ignored)]
+        #[key(copied = Copied::AtFirst)]
         volume_reserve_percent: u32 = 2,
         /// Maximum recipients per LMTP transaction. The MTA is asked to send the rest in another transaction.
-        #[key(edge = Ignored)]
         recipients: u32 = 1000,
         /// How long a connection may stay open without logging in.
         #[key(edge = Used)]
@@ -66,7 +65,6 @@ section! {
         /// Inactivity timeout for ManageSieve. RFC 5804 §1.1 asks for at least 30 minutes.
         managesieve_idle_timeout: Duration = Duration::from_mins(30),
         /// Inactivity timeout for LMTP. RFC 5321 §4.5.3.2 asks for at least 5 minutes.
-        #[key(edge = Ignored)]
         lmtp_idle_timeout: Duration = Duration::from_mins(5),
         /// A client that reads none of its pending output for this long is disconnected.
         #[key(edge = Used)]

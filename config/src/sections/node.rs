@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::Config;
 use crate::check::{are_nested, is_label};
 use crate::file::Reader;
-use crate::key::OnRole::{Ignored, Used};
+use crate::key::OnRole::Used;
 use crate::key::{Copied, Key, OnRole, Scope};
 use crate::section::section;
 use crate::value::NodeRole;
@@ -31,18 +31,16 @@ section! {
         name: Option<String> = None,
         /// This node's relative weight in the distribution of the site's accounts, 1 to 1000. A node with weight 200 owns twice as
         /// many as a node with weight 100.
-        #[key(copied = Copied::Never, edge = Ignored, arbiter = Ignored)]
+        #[key(copied = Copied::Never)]
         weight: u16 = 100,
         /// LOCAL disk directory for the Raft log, Raft state and caches. Never put it on the shared
         /// filesystem.
         #[key(edge = Used, arbiter = Used)]
         state_dir: PathBuf = "/var/lib/roost".into(),
         /// UNIX socket on which this node accepts `roost` commands.
-        #[key(edge = Ignored, arbiter = Ignored)]
         admin_socket: PathBuf = "/run/roost/admin.sock".into(),
         /// With mail.owner = "userdb": a socket on which every local user can run `roost deliver` for their own account,
         /// as under Postfix's mailbox_command. Its directory must be its own, such as "/run/roost.deliver/socket".
-        #[key(arbiter = Ignored)]
         deliver_socket: Option<PathBuf> = None,
         /// The "user" or "user:group" to switch to after binding the listeners, by name or number. Required
         /// when started as root.
@@ -50,7 +48,6 @@ section! {
         run_as: Option<String> = None,
         /// The "user" or "user:group" as whom a helper reads the passwd-files that run_as may not read, such as
         /// "dovecot". It needs a start as root.
-        #[key(arbiter = Ignored)]
         passwd_user: Option<String> = None,
         /// With `true`, the node can use only the paths in this file and the system's files. If unset, a full
         /// node may use any path. In both cases it cannot gain privileges or execute files. `false` turns

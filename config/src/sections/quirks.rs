@@ -1,7 +1,7 @@
 //! `[quirks]`: behaviour of other servers that existing clients rely on.
 
 use crate::file::Reader;
-use crate::key::OnRole::{Ignored, Used};
+use crate::key::OnRole::Used;
 use crate::section::section;
 use crate::value::{ImapWorkaround, Pop3Workaround, Separator};
 
@@ -26,7 +26,6 @@ section! {
         /// by default.
         pop3_lock: bool = true,
         /// Whether QUIT sets \Seen on the messages that a POP3 client has retrieved, as in Dovecot.
-        #[key(edge = Ignored)]
         pop3_sets_seen: bool = false,
         /// Dovecot's imap_client_workarounds: "delay-newmail", "tb-lsub-flags" and "tb-extra-mailbox-sep". The
         /// last is always in effect.

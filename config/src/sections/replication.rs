@@ -4,7 +4,7 @@ use model::user_pattern::AccountNames;
 
 use super::Config;
 use crate::file::Reader;
-use crate::key::OnRole::{Ignored, Used};
+use crate::key::OnRole::Used;
 use crate::key::{Copied, Reload, Scope};
 use crate::named::IdentityFile;
 use crate::section::{Tables, section};
@@ -22,12 +22,12 @@ section! {
         #[key(copied = Copied::AtFirst)]
         standby: bool = false,
         /// Whether a standby allows read-only IMAP access, so that users can check that their mail is there.
-        #[key(copied = Copied::WithinSite, arbiter = Ignored)]
+        #[key(copied = Copied::WithinSite)]
         standby_imap: bool = false,
         /// A node that opens an account cannot distinguish a restart from a restore from backup until every
         /// peer site has reported its state. New mail is accepted meanwhile. If `false`, it is shown with
         /// much higher UIDs. If `true`, it stays hidden until then, so that no UID can be assigned twice.
-        #[key(copied = Copied::AtFirst, arbiter = Ignored)]
+        #[key(copied = Copied::AtFirst)]
         strict_uids: bool = false,
         /// Peer sites that replicate the same accounts. Omit this for a standalone site.
         #[key(copied = Copied::WithinSite)]

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use crate::check::check_key_pair;
 use crate::file::Reader;
-use crate::key::OnRole::{Ignored, Used};
+use crate::key::OnRole::Used;
 use crate::key::Scope;
 use crate::named::IdentityFile;
 use crate::section::{Tables, section};
@@ -23,7 +23,7 @@ section! {
         #[key(edge = Used, arbiter = Used)]
         min_version: TlsVersion = TlsVersion::V12,
         /// Whether plain listeners offer STARTTLS.
-        #[key(edge = Used, arbiter = Ignored)]
+        #[key(edge = Used)]
         starttls: bool = true,
         /// Additional certificates, selected by the server name that the client requests (SNI).
         #[key(scope = Scope::Node, edge = Used, arbiter = Used)]

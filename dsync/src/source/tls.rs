@@ -120,7 +120,8 @@ fXlgjsiuCA981elu++1DLHQsjb07
 
             let mut refusals = Vec::new();
             for version in [&TLS12, &TLS13] {
-                let config = rustls::ServerConfig::builder_with_protocol_versions(&[version]);
+                let config = rustls::ServerConfig::builder_with_provider(tls_trust::provider());
+                let config = config.with_protocol_versions(&[version]).unwrap();
                 let config = config.with_no_client_auth().with_cert_resolver(resolver.clone());
                 let (near, far) = tokio::io::duplex(1 << 16);
 

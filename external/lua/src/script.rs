@@ -135,9 +135,6 @@ impl Script {
         if source.is_empty() {
             return Err(mlua::Error::runtime("the file is empty"));
         }
-        if source.contains(&0) {
-            return Err(mlua::Error::runtime("the file is UTF-16 or binary; save it as UTF-8"));
-        }
 
         // A coroutine would catch the error of the time limit.
         let lua = Lua::new_with(StdLib::ALL_SAFE ^ StdLib::COROUTINE, LuaOptions::default())?;
@@ -148,11 +145,18 @@ impl Script {
         })?;
         library::install(&lua, &self.path, &self.settings)?;
 
-        let text = auth::passdb::decode_text(source.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&source));
+        // `\?` is harmless in a comment, and a syntax error in code or in a quoted string.
+        let (text, _, is_lossy) = encoding_rs::UTF_8.decode(&source);
+        let text = text.replace(char::REPLACEMENT_CHARACTER, "\\?");
         let text = if text.starts_with("#!") { format!("--{text}") } else { text };
-        lua.load(text)
-            .set_name(format!("@{}", self.path.file_name().unwrap_or_default().display()))
-            .exec()?;
+
+        let name = format!("@{}", self.path.file_name().unwrap_or_default().display());
+        match lua.load(text).set_name(name).exec() {
+            Err(error @ mlua::Error::SyntaxError { .. }) if is_lossy => {
+                return Err(mlua::Error::runtime(format!("{error}; save the file as UTF-8")));
+            }
+            loaded => loaded?,
+        }
         if let Some(init) = lua.globals().get::<Option<Function>>("script_init")?
             && init.call::<Option<i64>>(self.settings.clone())?.is_some_and(|status| status != 0)
         {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::TryStreamExt as _;
-use nfs_compat::{Error, ErrorKind, Result};
+use nfs_compat::{Error, ErrorKind, IfPresent as _, Result};
 use object_store::ObjectStoreExt as _;
 use site_claim::{Claim, ClaimedPlace, StoredClaim};
 
@@ -58,10 +58,7 @@ impl ClaimedPlace for SiteBucket {
         let key = self.claim_key();
         let request = async move { Ok(StoredClaim::new(&store.get(&key).await?.bytes().await?)) };
 
-        match self.connection.start("read", &self.claim_key(), TIMEOUT, request)?() {
-            Err(error) if error.is_not_found() => Ok(None),
-            stored => stored.map(Some),
-        }
+        self.connection.start("read", &self.claim_key(), TIMEOUT, request)?().if_present()
     }
 
     fn write_claim(&self, text: String) -> Result<()> {

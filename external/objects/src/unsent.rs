@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nfs_compat::publish::is_temporary;
-use nfs_compat::{File, Fs, Result, publish};
+use nfs_compat::{File, Fs, IfPresent as _, Result, publish};
 
 use crate::SiteBucket;
 
@@ -24,7 +24,7 @@ impl UnsentObjects {
     }
 
     pub(crate) fn open(&self, name: &str) -> Result<Option<Box<dyn File>>> {
-        if_present(self.fs.open(&self.directory.join(name)))
+        self.fs.open(&self.directory.join(name)).if_present()
     }
 
     /// For an object that another node may just have made.
@@ -37,7 +37,7 @@ impl UnsentObjects {
     pub(crate) fn list(&self) -> Result<Vec<(String, u64)>> {
         let mut all = Vec::new();
         for name in names(&*self.fs, &self.directory)? {
-            let found = if_present(self.fs.metadata(&self.directory.join(&name)))?;
+            let found = self.fs.metadata(&self.directory.join(&name)).if_present()?;
             all.extend(found.map(|found| (name, found.length)));
         }
         Ok(all)
@@ -45,7 +45,7 @@ impl UnsentObjects {
 
     /// Returns whether the object was here.
     pub(crate) fn remove(&self, name: &str) -> Result<bool> {
-        Ok(if_present(self.fs.unlink_auxiliary(&self.directory.join(name)))?.is_some())
+        Ok(self.fs.unlink_auxiliary(&self.directory.join(name)).if_present()?.is_some())
     }
 }
 
@@ -63,7 +63,7 @@ impl SiteBucket {
         for account in names(&*self.fs, &self.unsent_directory)? {
             let unsent = self.unsent(&account);
             for (name, length) in unsent.list()? {
-                let Some(bytes) = if_present(self.fs.read(&unsent.directory.join(&name), length))? else {
+                let Some(bytes) = self.fs.read(&unsent.directory.join(&name), length).if_present()? else {
                     continue;
                 };
                 self.connection.upload(&format!("{}/{account}/{name}", self.prefix).into(), bytes.into())?()?;
@@ -76,14 +76,7 @@ impl SiteBucket {
 
 fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
     fs.revalidate(directory)?;
-    let entries = if_present(fs.read_dir(directory))?.unwrap_or_default();
+    let entries = fs.read_dir(directory).if_present()?.unwrap_or_default();
     let names = entries.into_iter().filter_map(|entry| entry.name.into_string().ok());
     Ok(names.filter(|name| !is_temporary(name)).collect())
-}
-
-fn if_present<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.is_not_found() => Ok(None),
-        result => result.map(Some),
-    }
 }

@@ -12,9 +12,10 @@ mod verifier;
 use std::sync::Arc;
 
 use rustls::client::WantsClientCert;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::{ClientConfig, ConfigBuilder};
+use rustls::{ClientConfig, ConfigBuilder, ConfigSide, WantsVerifier, WantsVersions};
 
 pub use identity::{Issuer, ServerIdentity};
 use verifier::Verifier;
@@ -41,8 +42,8 @@ impl Authorities {
 
     /// Returns `None` if the text has no certificate.
     pub fn from_pem(pem: &[u8]) -> Option<Self> {
-        let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
-        let private: Vec<_> = CertificateDer::pem_slice_iter(pem).flatten().collect();
+        let (pem, ..) = encoding_rs::UTF_8.decode(pem);
+        let private: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
         (!private.is_empty()).then_some(Self { private, system: Vec::new() })
     }
 
@@ -68,6 +69,21 @@ pub fn pinning_client(
     client_with(Verifier::with_pins(trusted, check))
 }
 
+/// The cryptography of all TLS connections.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but needs no second C library")]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Takes a builder for [`provider`], and allows TLS 1.2 and 1.3.
+pub fn with_default_versions<Side: ConfigSide>(
+    builder: ConfigBuilder<Side, WantsVersions>,
+) -> ConfigBuilder<Side, WantsVerifier> {
+    builder.with_safe_default_protocol_versions().unwrap_or_else(|_| unreachable!("ring has both versions"))
+}
+
 fn client_with(verifier: Verifier) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+    with_default_versions(ClientConfig::builder_with_provider(provider()))
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
 }

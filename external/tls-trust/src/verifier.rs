@@ -31,7 +31,7 @@ enum Exception {
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
-    crypto::ring::default_provider().signature_verification_algorithms
+    crate::provider().signature_verification_algorithms
 }
 
 fn roots<'a>(certificates: impl IntoIterator<Item = &'a CertificateDer<'static>>) -> RootCertStore {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use auth::Scheme;
 use auth::passdb::SecretText;
-use dovecot_conf::{Block, read_extension, read_text};
+use dovecot_conf::{Block, read_extension, read_value};
 
 use crate::{ReadFile, SettingsError};
 
@@ -24,7 +24,7 @@ pub(crate) struct Settings {
 pub fn read_secret(key: &str, value: &SecretText, read: ReadFile<'_>) -> Result<String, SettingsError> {
     Ok(match value {
         SecretText::Inline(text) => text.clone(),
-        SecretText::File(file) => read_text(file, read)?.trim().to_owned(),
+        SecretText::File(file) => read_value(file, read)?,
         SecretText::Environment(name) => std::env::var(name).map_err(|_| {
             SettingsError::invalid(key, format!("the environment variable {name} is not set"))
         })?,
@@ -137,14 +137,18 @@ mod tests {
         {
             assert_eq!(parse(saved.as_bytes()).unwrap(), expected);
         }
-        assert_eq!(parse(&text.chars().map(|c| c as u8).collect::<Vec<_>>()).unwrap(), expected);
+
+        let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(parse(&utf16).unwrap(), expected);
+        assert_eq!(parse(&[b"# caf\xe9\n", text.as_bytes()].concat()).unwrap(), expected);
     }
 
     #[test]
     fn errors_name_the_line_and_the_cause() {
         let error = |bytes| parse(bytes).unwrap_err().to_string();
         assert!(error(b"query = SELECT 1\nWHERE active = 1").starts_with("sql.conf:2: expected"));
-        assert!(error(b"\xff\xfea\0").contains("UTF-16"));
+        assert!(error(b"a = b # caf\xe9\nc = caf\xe9").starts_with("sql.conf:2: this line is not UTF-8"));
+        assert!(error(b"a\0=\0b\0").starts_with("sql.conf:1: this line is not UTF-8"));
         assert!(error(b"!include sql.conf").contains("nested too deeply"));
     }
 }

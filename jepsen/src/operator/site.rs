@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
-use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{MappedRecursiveRwLockReadGuard, Mutex, RecursiveRwLock, RecursiveRwLockReadGuard};
 use serde_json::Value;
 use testkit::databases::DatabaseProcess;
 use testkit::process::{ServerProcess, chown_to_server};
@@ -81,7 +81,7 @@ pub(super) struct Site {
     pub(super) imported: Option<Imported>,
     pub(super) dir: PathBuf,
     /// An interrupted command restarts a node.
-    machines: RwLock<site::Site>,
+    machines: RecursiveRwLock<site::Site>,
     /// Empty while the site is stopped.
     pub(super) mounts: Vec<Mount>,
     /// A volume whose homes the user database names below [`Self::second_mount_point`].
@@ -144,7 +144,7 @@ impl Site {
             settings,
             imported: None,
             dir,
-            machines: RwLock::new(machines),
+            machines: RecursiveRwLock::new(machines),
             mounts: Vec::new(),
             mounted_twice: None,
             former_mounts: Vec::new(),
@@ -175,8 +175,8 @@ impl Site {
         SITE_NAMES[self.id]
     }
 
-    pub(super) fn nodes(&self) -> MappedRwLockReadGuard<'_, [Machine]> {
-        RwLockReadGuard::map(self.machines.read_recursive(), |machines| machines.nodes.as_slice())
+    pub(super) fn nodes(&self) -> MappedRecursiveRwLockReadGuard<'_, [Machine]> {
+        RecursiveRwLockReadGuard::map(self.machines.read(), |machines| machines.nodes.as_slice())
     }
 
     pub(super) fn ports(&self) -> Vec<Ports> {
@@ -443,8 +443,8 @@ impl Site {
         self.machines.get_mut().nodes.iter_mut().try_for_each(Machine::check_process)
     }
 
-    fn console_node(&self) -> MappedRwLockReadGuard<'_, Machine> {
-        MappedRwLockReadGuard::map(self.nodes(), |nodes| &nodes[self.console])
+    fn console_node(&self) -> MappedRecursiveRwLockReadGuard<'_, Machine> {
+        MappedRecursiveRwLockReadGuard::map(self.nodes(), |nodes| &nodes[self.console])
     }
 
     /// Prepares `roost LINE`.

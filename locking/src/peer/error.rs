@@ -8,13 +8,10 @@ use rpc::coordination::Refused;
 
 use super::message::Kind;
 use crate::raft::SnapshotMeta;
-use crate::server::STOPPED;
 
 /// Why a voter rejected a peer's message, or could not transfer its leadership.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VoterError {
-    #[error("{STOPPED}")]
-    Stopped,
     #[error(
         "cannot decode a message of kind {what:?} ({error}): run one version of roost on all \
          nodes of a site"

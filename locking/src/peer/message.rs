@@ -46,8 +46,6 @@ pub enum Kind {
     TransferLeader,
     /// A `VoterRequest`, usually addressed to the leader.
     Request,
-    /// Requests a node's protocol level.
-    Level,
     /// Requests the random id of the node's process. With `true`, the reply takes [`WATCH_FOR`], so that the caller
     /// notices at once if the connection closes.
     Watch,
@@ -55,14 +53,8 @@ pub enum Kind {
 
 pub(crate) const WATCH_FOR: Duration = Duration::from_secs(30);
 
-/// The protocol level of this build. Increase it with every new [`crate::command::Command`].
-///
-/// A new command may be proposed only while all members report that they support it, because an older member
-/// could not get past that log entry. Every release has level 2, and all of today's commands.
-pub(crate) const PROTOCOL_LEVEL: u32 = 2;
-
 impl Kind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 8] = [
         Self::Hello,
         Self::Append,
         Self::Vote,
@@ -70,11 +62,10 @@ impl Kind {
         Self::Snapshot,
         Self::TransferLeader,
         Self::Request,
-        Self::Level,
         Self::Watch,
     ];
 
-    /// The number that represents this kind on the wire.
+    /// The number that represents this kind on the wire. Number 8 must not be used again.
     pub fn number(self) -> u32 {
         match self {
             Self::Hello => 1,
@@ -84,7 +75,6 @@ impl Kind {
             Self::Snapshot => 5,
             Self::TransferLeader => 6,
             Self::Request => 7,
-            Self::Level => 8,
             Self::Watch => 9,
         }
     }
@@ -201,7 +191,7 @@ pub enum MemberChange {
     Undrain {
         node: u8,
     },
-    /// Like `Remove`, but it spares a later instance of the node. Release 0.4.0 does not know it.
+    /// Like `Remove`, but it spares a later instance of the node.
     RemoveInstance {
         node: u8,
         instance: u64,

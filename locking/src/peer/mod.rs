@@ -161,7 +161,6 @@ impl PeerHandler {
                     | Kind::Snapshot
                     | Kind::TransferLeader
                     | Kind::Request
-                    | Kind::Level
                     | Kind::Watch => {
                         Err(Refused("this node is still starting and has not joined the site yet".to_owned()))
                     }

@@ -12,9 +12,8 @@ pub mod pace;
 pub mod sled_cache;
 pub mod snapshot;
 pub mod store;
+pub(crate) mod wire;
 
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use openraft::type_config::alias;
 
 openraft::declare_raft_types!(
@@ -33,16 +32,3 @@ pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub type Snapshot = alias::SnapshotOf<TypeConfig, snapshot::SnapshotFile>;
 pub type Raft = openraft::Raft<TypeConfig, machine::Machine>;
-
-/// Runs an OpenRaft call to completion, even if the caller drops the returned future.
-///
-/// A call that finds the Raft core stopped takes over joining the core's task. If it is cancelled at that
-/// point, every later call panics (0.10.0-alpha.37, `RaftInner::join_core_task`).
-///
-/// Returns `None` if the call panicked or the runtime shut down.
-pub fn run_to_completion<T: Send + 'static>(
-    call: impl Future<Output = T> + Send + 'static,
-) -> BoxFuture<'static, Option<T>> {
-    let running = tokio::spawn(call);
-    async move { running.await.ok() }.boxed()
-}

@@ -16,8 +16,8 @@ use openraft::entry::RaftEntry;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::Serialize;
@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use super::machine::StateReader;
 use super::pace::{Pace, Recipient};
 use super::snapshot::SnapshotFile;
+use super::wire::{AppendReply, VoteCall};
 use super::{Snapshot, TypeConfig, Vote, coding};
 use crate::peer::message::{Chunk, Frame, Kind, RaftId, SnapshotChunkReply, node_of};
 use crate::peer::{AddressSource, Peers};
@@ -42,7 +43,7 @@ const CHUNK_MAX: Duration = Duration::from_secs(5);
 /// Timeout for the last chunk, which is acknowledged only after the snapshot is installed.
 const INSTALL_MAX: Duration = Duration::from_secs(60);
 
-type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendOutcome = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Sends this voter's Raft messages.
 #[derive(Clone)]
@@ -128,8 +129,8 @@ impl RaftPeerClient {
     }
 }
 
-/// Truncates an append to `APPEND_BYTES`. If entries were dropped, returns the id of the last remaining one.
-fn truncate_append(request: &mut AppendEntriesRequest<TypeConfig>) -> io::Result<Option<super::LogId>> {
+/// Truncates an append to `APPEND_BYTES`.
+fn truncate_append(request: &mut AppendEntriesRequest<TypeConfig>) -> io::Result<()> {
     let mut bytes = 0;
     let mut keep = 0;
     for entry in &request.entries {
@@ -140,11 +141,8 @@ fn truncate_append(request: &mut AppendEntriesRequest<TypeConfig>) -> io::Result
         keep += 1;
     }
 
-    if keep == request.entries.len() {
-        return Ok(None);
-    }
     request.entries.truncate(keep);
-    Ok(request.entries.last().map(RaftEntry::log_id))
+    Ok(())
 }
 
 impl RaftNetworkV2<TypeConfig> for RaftPeerClient {
@@ -154,20 +152,14 @@ impl RaftNetworkV2<TypeConfig> for RaftPeerClient {
         &mut self,
         mut request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> AppendOutcome {
         let deadline = if request.entries.is_empty() { option.soft_ttl() } else { APPEND_MAX };
-        let last_sent = truncate_append(&mut request).map_err(unreachable)?;
-        let response = self.call(Kind::Append, &request, deadline).await?;
-        Ok(match (response, last_sent) {
-            (AppendEntriesResponse::Success, Some(last)) => AppendEntriesResponse::PartialSuccess(Some(last)),
-            (
-                response @ (AppendEntriesResponse::Success
-                | AppendEntriesResponse::PartialSuccess(_)
-                | AppendEntriesResponse::Conflict
-                | AppendEntriesResponse::HigherVote(_)),
-                _,
-            ) => response,
-        })
+        truncate_append(&mut request).map_err(unreachable)?;
+        let reply: AppendReply = self.call(Kind::Append, &request, deadline).await?;
+
+        let last = request.entries.last().map(RaftEntry::log_id).or(request.prev_log_id);
+        let result = reply.into_result(request.prev_log_id, last);
+        Ok(result.ok_or_else(|| unreachable("the peer reported a conflict before the first entry"))?)
     }
 
     fn stream_append<'s, S>(
@@ -197,7 +189,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeerClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(self.call(Kind::Vote, &request, option.soft_ttl()).await?)
+        Ok(self.call(Kind::Vote, VoteCall::from(request), option.soft_ttl()).await?)
     }
 
     // OpenRaft's default implementation would grant every pre-vote.
@@ -206,7 +198,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeerClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(self.call(Kind::PreVote, &request, option.soft_ttl()).await?)
+        Ok(self.call(Kind::PreVote, VoteCall::from(request), option.soft_ttl()).await?)
     }
 
     async fn full_snapshot(

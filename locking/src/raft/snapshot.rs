@@ -15,8 +15,7 @@
 //!
 //! The first section is (meta, state without shards, weights). Each further section is one shard.
 //!
-//! "ROOSTSN4" is the same without weights. It is written while all nodes have the default weight, so that
-//! nodes of the previous version can read it.
+//! "ROOSTSN4" is the same without weights. Releases up to 0.5.0 wrote it.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -221,8 +220,8 @@ struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    fn new(file: &'a dyn File, magic: &[u8]) -> Self {
-        Self { file, written: 0, gathered: magic.to_vec(), number: 0 }
+    fn new(file: &'a dyn File) -> Self {
+        Self { file, written: 0, gathered: MAGIC.to_vec(), number: 0 }
     }
 
     fn add<T: Serialize>(&mut self, value: &T) -> io::Result<()> {
@@ -260,14 +259,8 @@ impl<'a> Writer<'a> {
 
 fn write(file: &dyn File, meta: &SnapshotMeta, state: &State) -> io::Result<u64> {
     let heads = State { shards: Vec::new(), ..state.clone() };
-    let mut writer;
-    if heads.weights.is_empty() {
-        writer = Writer::new(file, MAGIC_WITHOUT_WEIGHTS);
-        writer.add(&(meta, &heads))?;
-    } else {
-        writer = Writer::new(file, MAGIC);
-        writer.add(&(meta, &heads, &heads.weights))?;
-    }
+    let mut writer = Writer::new(file);
+    writer.add(&(meta, &heads, &heads.weights))?;
     for shard in &state.shards {
         writer.add(&**shard)?;
     }

@@ -156,10 +156,9 @@ impl JoiningNode<'_> {
                 BootstrapStep::WaitFor(what) => what,
                 BootstrapStep::Ask => match self.ask_to_join(&others).await {
                     Some(JoinVerdict::As(id)) => return Ok(StartRole::Member(id)),
-                    Some(JoinVerdict::OtherStore) => format!(
-                        "the site to remove the instance whose state_dir was lost. A site with a node of release 0.4.0 \
-                         needs `roost cluster remove {node}` and `roost cluster add {node}`"
-                    ),
+                    Some(JoinVerdict::OtherStore) => {
+                        "the site to remove the instance whose state_dir was lost".to_owned()
+                    }
                     Some(JoinVerdict::PutBack) => return Err(StartError::PutBack(stale_store_message(node))),
                     // The peers may not have noticed yet that this node's previous process is gone.
                     Some(JoinVerdict::Elsewhere) if strange < DUPLICATE_ID_RETRIES => {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
+use openraft::raft::SnapshotResponse;
 use serde::de::DeserializeOwned;
 use thread_safe::ThreadSafe;
 
@@ -23,8 +23,8 @@ use crate::command::NodeId;
 use crate::lease::LeaseLength;
 use crate::peer::error::VoterError;
 use crate::peer::message::{
-    Chunk, Frame, Hello, HelloReply, JoinPhase, Kind, KnownStore, PROTOCOL_LEVEL, RaftId, SnapshotChunkReply,
-    VoterReply, VoterRequest, decode, instance_of, node_of, raft_id,
+    Chunk, Frame, Hello, HelloReply, JoinPhase, Kind, KnownStore, RaftId, SnapshotChunkReply, VoterReply,
+    VoterRequest, decode, instance_of, node_of, raft_id,
 };
 use crate::peer::{Peers, answer_hello, reply};
 use crate::raft::machine::StateReader;
@@ -32,7 +32,8 @@ use crate::raft::network::Network;
 use crate::raft::pace::Pace;
 use crate::raft::snapshot::{SnapshotFile, Snapshots};
 use crate::raft::store::LogReader;
-use crate::raft::{Raft, Snapshot, run_to_completion};
+use crate::raft::wire::{AppendReply, VoteCall};
+use crate::raft::{Raft, Snapshot};
 use crate::state::State;
 
 /// A partly received snapshot.
@@ -175,36 +176,26 @@ impl VoterCore {
             }
             Kind::Append => {
                 let request = self.decode_checked(from, kind, &payload)?;
-                let raft = self.raft.clone();
-                let response = run_to_completion(async move { raft.append_entries(request).await }).await;
-                let response = response.ok_or(VoterError::Stopped)?;
+                let answer =
+                    AppendReply::from(self.raft.append_entries(request).await.map_err(VoterError::raft)?);
 
-                if response
-                    .as_ref()
-                    .is_ok_and(|response| !matches!(response, AppendEntriesResponse::HigherVote(_)))
-                {
+                if !matches!(answer, AppendReply::HigherVote(_)) {
                     self.record_leader_contact(from);
                 }
-                encode_result(response)
+                reply(&answer)
             }
-            Kind::Vote => {
-                let request = self.decode_checked(from, kind, &payload)?;
-                let raft = self.raft.clone();
-                let response = run_to_completion(async move { raft.vote(request).await }).await;
-                encode_result(response.ok_or(VoterError::Stopped)?)
-            }
-            Kind::PreVote => {
-                let request = self.decode_checked(from, kind, &payload)?;
-                let raft = self.raft.clone();
-                let response = run_to_completion(async move { raft.pre_vote(request).await }).await;
-                encode_result(response.ok_or(VoterError::Stopped)?)
+            Kind::Vote | Kind::PreVote => {
+                let call: VoteCall = self.decode_checked(from, kind, &payload)?;
+                let request = call.into_request(self.raft.server_metrics().borrow_watched().vote);
+                if kind == Kind::Vote {
+                    encode_result(self.raft.vote(request).await)
+                } else {
+                    encode_result(self.raft.pre_vote(request).await)
+                }
             }
             Kind::TransferLeader => {
                 let request = self.decode_checked(from, kind, &payload)?;
-                let raft = self.raft.clone();
-                let response =
-                    run_to_completion(async move { raft.handle_transfer_leader(request).await }).await;
-                encode_result(response.ok_or(VoterError::Stopped)?)
+                encode_result(self.raft.handle_transfer_leader(request).await)
             }
             Kind::Snapshot => {
                 let frame: Frame<Chunk> = decode(kind, &payload)?;
@@ -224,10 +215,6 @@ impl VoterCore {
                     self.pace.tell(from, index);
                 }
                 reply(&answer)
-            }
-            Kind::Level => {
-                let _theirs: u32 = self.decode_checked(from, kind, &payload)?;
-                reply(&PROTOCOL_LEVEL)
             }
             Kind::Watch => unreachable!("the peer handler answers it"),
         }
@@ -299,11 +286,8 @@ impl VoterCore {
             return Err(VoterError::WrongSnapshot { inside: Box::new(inside), meta: Box::new(meta) });
         }
 
-        let raft = self.raft.clone();
-        let snapshot = Snapshot { meta, snapshot: whole };
-        let installed =
-            run_to_completion(async move { raft.install_full_snapshot(vote, snapshot).await }).await;
-        let SnapshotResponse { vote } = installed.ok_or(VoterError::Stopped)?.map_err(VoterError::raft)?;
+        let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: whole }).await;
+        let SnapshotResponse { vote } = installed.map_err(VoterError::raft)?;
         reply(&SnapshotChunkReply::Done(vote))
     }
 

@@ -7,7 +7,6 @@
 //! Invariants:
 //! - A timeout is no evidence.
 //! - A false suspicion, as from a firewall, costs a session and causes no stale read.
-//! - A node of release 0.4.0 confirms no read. It refuses the call too, so it is never a suspect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

@@ -8,9 +8,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::ALIVE_FOR;
 use super::core::VoterCore;
+use crate::raft::Raft;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::store::LogReader;
-use crate::raft::{Raft, run_to_completion};
 
 /// A snapshot is due after this many entries or `SNAPSHOT_BYTES` of log, whichever comes first.
 const SNAPSHOT_ENTRIES: u64 = 10_000;
@@ -71,8 +71,7 @@ pub(super) async fn housekeep(raft: Raft, log: LogReader, snapshots: Arc<Snapsho
         }
 
         tried_at = Some(applied);
-        let begun = raft.clone();
-        if let Some(Err(error)) = run_to_completion(async move { begun.trigger().snapshot().await }).await {
+        if let Err(error) = raft.trigger().snapshot().await {
             tracing::debug!(%error, "cannot take a snapshot: the coordination service has stopped");
             return;
         }

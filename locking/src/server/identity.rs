@@ -27,7 +27,7 @@ use crate::command::{Answer, Command, NodeId, Refusal, Request, RequestId};
 use crate::marks::{Mark, MarkRecord, Marks};
 use crate::peer::message::{Hello, HelloReply, Kind, KnownStore, decode, node_of};
 use crate::peer::{GroupEndpoint, Peers};
-use crate::raft::{coding, run_to_completion};
+use crate::raft::coding;
 use crate::state::State;
 
 const BYTES_MAX: u64 = 64 << 10;
@@ -168,7 +168,7 @@ pub(super) async fn verify_with_peers(
     let others: Vec<u8> = voters.iter().copied().filter(|other| *other != node).collect();
     // Only the voters are sure to have the latest records, and the learners need not be up.
     let membership = opened.machine.reader().membership();
-    let learners: Vec<u8> = membership.membership().learner_ids().map(node_of).collect();
+    let learners: Vec<u8> = membership.membership().non_write_voter_ids().map(node_of).collect();
     let votes = |member: &&u8| !learners.contains(member);
 
     let until = Instant::now() + VERIFY_TIMEOUT;
@@ -254,8 +254,7 @@ impl VoterCore {
     pub(super) async fn stop_with(&self, why: String) {
         tracing::error!(%why, "this voter stops");
         self.ended.send_replace(Some(why));
-        let raft = self.raft.clone();
-        if let Some(Err(error)) = run_to_completion(async move { raft.shutdown().await }).await {
+        if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "the coordination service did not stop cleanly");
         }
     }

@@ -25,8 +25,8 @@ use crate::command::{Answer, Command, NodeId, Proposal, Refusal, Request, Reques
 use crate::lease::Renewals;
 use crate::marks::Marks;
 use crate::peer::message::{JoinVerdict, RaftId, VoterReply, VoterRequest, node_of, raft_id};
+use crate::raft::TypeConfig;
 use crate::raft::pace::HURRY_AFTER;
-use crate::raft::{TypeConfig, run_to_completion};
 use crate::state::{SessionState, State};
 
 /// How long a request waits for its predecessor.
@@ -105,11 +105,8 @@ impl VoterCore {
             if after.is_none_or(|after| last.is_some_and(|last| last >= after)) {
                 let (responder, mut pending): (WriteResponderOf<TypeConfig>, _) =
                     ProgressResponder::complete_only();
-                let raft = self.raft.clone();
-                let proposal = Proposal(Arc::clone(request));
-                let write =
-                    async move { raft.write(proposal).responder(responder).with_leader(term).await.is_ok() };
-                run_to_completion(write).await.filter(|begun| *begun).ok_or(LeaderUnavailable::Running)?;
+                let write = self.raft.write(Proposal(Arc::clone(request))).responder(responder);
+                write.with_leader(term).await.map_err(|_| LeaderUnavailable::Running)?;
 
                 order.last.insert(client, last.map_or(seq, |last| last.max(seq)));
                 drop(order);
@@ -142,16 +139,11 @@ impl VoterCore {
     /// (L-RS7).
     pub(super) async fn read_index(&self) -> Result<u64, LeaderUnavailable> {
         self.leader_term().ok_or(LeaderUnavailable::Leader)?;
-        let raft = self.raft.clone();
-        let confirmed =
-            run_to_completion(async move { raft.get_read_linearizer(ReadPolicy::ReadIndex).await });
+        let confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         match tokio::time::timeout(CONFIRM_MAX, confirmed).await {
-            Ok(Some(Ok(linearizer))) => Ok(linearizer.read_log_id().index()),
-            Ok(Some(Err(error))) if self.leader_term().is_some() => {
-                Err(LeaderUnavailable::Now(error.to_string()))
-            }
-            Ok(Some(Err(_))) => Err(LeaderUnavailable::Leader),
-            Ok(None) => Err(LeaderUnavailable::Running),
+            Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
+            Ok(Err(error)) if self.leader_term().is_some() => Err(LeaderUnavailable::Now(error.to_string())),
+            Ok(Err(_)) => Err(LeaderUnavailable::Leader),
             Err(_) => Err(LeaderUnavailable::Now("no quorum in time".to_owned())),
         }
     }

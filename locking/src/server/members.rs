@@ -23,8 +23,8 @@ use crate::peer::message::{
     raft_id,
 };
 use crate::peer::{AddressSource, Peers};
+use crate::raft::coding;
 use crate::raft::pace::APPEND_ENTRIES;
-use crate::raft::{coding, run_to_completion};
 use crate::state::{SessionState, State};
 
 const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
@@ -321,11 +321,15 @@ impl VoterCore {
     ) -> MemberChangeResult {
         let raft = self.raft.clone();
         let retains = !matches!(change, ChangeMembers::RemoveVoters(_));
-        let agreed = run_to_completion(async move { raft.change_membership(change, retains).await });
+        // A change of nodes alone would leave an interrupted change of the voters unfinished.
+        let change = ChangeMembers::Batch(vec![ChangeMembers::AddVoterIds(BTreeSet::new()), change]);
+
+        // The task takes the second step of a change even if the caller has gone.
+        let agreed = tokio::spawn(async move { raft.change_membership(change, retains).await });
         match tokio::time::timeout(CHANGE_MAX, agreed).await {
-            Ok(Some(Ok(_))) => Ok(Ok(())),
-            Ok(Some(Err(error))) => Ok(Err(error.to_string())),
-            Ok(None) => Ok(Err(STOPPED.to_owned())),
+            Ok(Ok(Ok(_))) => Ok(Ok(())),
+            Ok(Ok(Err(error))) => Ok(Err(error.to_string())),
+            Ok(Err(_)) => Ok(Err(STOPPED.to_owned())),
             Err(_) => Ok(Err(format!("no quorum has agreed in {CHANGE_MAX:?}; try again when it is back"))),
         }
     }
@@ -391,9 +395,7 @@ impl VoterCore {
         // Only a voter with the whole log can win the election.
         self.pace.hurry();
         let vote = self.raft.metrics().borrow_watched().vote;
-        let raft = self.raft.clone();
-        let triggered = run_to_completion(async move { raft.trigger().transfer_leader(to).await }).await;
-        triggered.ok_or(VoterError::Stopped)?.map_err(VoterError::raft)?;
+        self.raft.trigger().transfer_leader(to).await.map_err(VoterError::raft)?;
 
         let leads = async {
             while !self.wait_for_leader(to).await {

@@ -60,7 +60,7 @@ use crate::raft::pace::APPEND_ENTRIES;
 use crate::raft::sled_cache::SledCache;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::store::LogStore;
-use crate::raft::{LogId, Raft, TypeConfig, run_to_completion};
+use crate::raft::{LogId, Raft, TypeConfig};
 
 pub(crate) use self::core::VoterCore;
 pub(crate) use self::members::ALIVE_FOR;
@@ -577,9 +577,7 @@ impl Voter {
 
     /// Triggers a snapshot, after which the entries that it covers are purged.
     pub async fn snapshot(&self) -> Result<(), NoAnswer> {
-        let raft = self.core.raft.clone();
-        let begun = run_to_completion(async move { raft.trigger().snapshot().await }).await;
-        begun.ok_or_else(|| NoAnswer(STOPPED.to_owned()))?.map_err(|error| NoAnswer(error.to_string()))
+        self.core.raft.trigger().snapshot().await.map_err(|error| NoAnswer(error.to_string()))
     }
 
     /// The leader's node id, as known locally.
@@ -617,8 +615,7 @@ impl Voter {
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.detach();
-            let raft = self.core.raft.clone();
-            if let Some(Err(error)) = run_to_completion(async move { raft.shutdown().await }).await {
+            if let Err(error) = self.core.raft.shutdown().await {
                 tracing::warn!(%error, "the coordination service did not stop cleanly");
             }
 

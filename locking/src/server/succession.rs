@@ -17,7 +17,8 @@ use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
 use super::Voter;
 use super::core::VoterCore;
 use crate::peer::message::{Kind, RaftId, node_of};
-use crate::raft::{LogId, TypeConfig, Vote, run_to_completion};
+use crate::raft::wire::VoteCall;
+use crate::raft::{LogId, TypeConfig, Vote};
 
 /// Timeout for a voter to report the end of its log.
 const ANSWER_MAX: Duration = Duration::from_millis(200);
@@ -68,12 +69,11 @@ impl VoterCore {
 
     /// Fetches a voter's last log id with a pre-vote request, which changes no state.
     async fn last_log_id_of(&self, id: RaftId, vote: Vote) -> Option<Option<LogId>> {
-        let request = VoteRequest::<TypeConfig>::new(vote, None);
+        let request = VoteRequest::new(vote, None);
         let answer: VoteResponse<TypeConfig> = if id == self.id {
-            let raft = self.raft.clone();
-            run_to_completion(async move { raft.pre_vote(request).await }).await?.ok()?
+            self.raft.pre_vote(request).await.ok()?
         } else {
-            self.network().call(id, Kind::PreVote, &request, ANSWER_MAX).await.ok()?
+            self.network().call(id, Kind::PreVote, VoteCall::from(request), ANSWER_MAX).await.ok()?
         };
         Some(answer.last_log_id)
     }
@@ -83,9 +83,7 @@ impl VoterCore {
     pub(super) async fn trigger_election(&self, heir: RaftId, vote: Vote) {
         let request = TransferLeaderRequest::<TypeConfig>::new(vote, heir, None);
         if heir == self.id {
-            let raft = self.raft.clone();
-            let stands = run_to_completion(async move { raft.handle_transfer_leader(request).await }).await;
-            if let Some(Err(error)) = stands {
+            if let Err(error) = self.raft.handle_transfer_leader(request).await {
                 tracing::debug!(%error, "cannot start an election on this voter");
             }
             return;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use locking::command::{Command, NodeId, Proposal, Record, Request, RequestId, Value};
+use locking::command::{Command, Proposal, Record, Request, RequestId, Value};
 use locking::raft::log::{LogOptions, OpenError};
 use locking::raft::machine::Machine;
 use locking::raft::snapshot::Snapshots;
@@ -489,24 +489,6 @@ fn an_unpublished_snapshot_leaves_no_file() {
     drop(arriving);
     assert_eq!(fs.read_dir(Path::new(SNAPSHOTS)).expect("lists").len(), 1);
     assert!(snapshots.begin_for(1 << 60).is_err(), "the disk has no space for it");
-}
-
-#[test]
-fn snapshots_use_the_previous_format_until_a_weight_is_set() {
-    let magic_of = |state: &State| {
-        let (fs, (meta, _)) = (SimFs::new(1), snapshot_of(10));
-        let snapshots = snapshots(&fs);
-        snapshots.write(&meta, state).expect("writes");
-        let (_, snapshot) = snapshots.newest().expect("verifies").expect("one is there");
-        assert_eq!(snapshot.state().expect("reads"), (meta, state.clone()));
-        snapshot.read_chunk(0, 8).expect("reads")
-    };
-    let (_, mut state) = snapshot_of(10);
-    assert_eq!(magic_of(&state), b"ROOSTSN4");
-    let weigh = Command::Weigh { node: NodeId(2), weight: 300 };
-    let request = Request { id: RequestId { client: 1, seq: 2 }, command: weigh };
-    state.apply(11, &request, &mut DirtyState::default());
-    assert_eq!(magic_of(&state), b"ROOSTSN5");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nfs_compat::{Error, Fs, Result, publish};
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RecursiveRwLock, RecursiveRwLockReadGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -66,7 +66,7 @@ impl Merging for Table {
 pub struct Store<T> {
     fs: Arc<dyn Fs>,
     directory: PathBuf,
-    table: RwLock<T>,
+    table: RecursiveRwLock<T>,
     /// The files that the table includes, with their numbers of entries. Locked while files are read.
     files: Mutex<BTreeMap<String, usize>>,
     changes: watch::Sender<()>,
@@ -79,7 +79,7 @@ impl<T: Merging> Store<T> {
         let catalog = Self {
             fs,
             directory,
-            table: RwLock::default(),
+            table: RecursiveRwLock::default(),
             files: Mutex::default(),
             changes: watch::Sender::new(()),
             has_found_damage: AtomicBool::new(false),
@@ -89,8 +89,8 @@ impl<T: Merging> Store<T> {
     }
 
     /// The entries in memory. Drop the guard before any I/O and before a write.
-    pub fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.table.read_recursive()
+    pub fn read(&self) -> RecursiveRwLockReadGuard<'_, T> {
+        self.table.read()
     }
 
     /// Signals each change of the table.

@@ -9,7 +9,7 @@ use account::reader::query::Query;
 use account::{MailboxView, Now, Reader, Refused, Request, Snapshot};
 use async_trait::async_trait;
 use model::SiteId;
-use nfs_compat::Fs;
+use nfs_compat::{Fs, IfPresent as _};
 use store::spool::Spooled;
 use store::transform::Encoding;
 
@@ -111,10 +111,8 @@ impl Files {
 
     /// Returns `None` if there is no such file.
     pub(crate) fn read(&self, name: &str, bytes_max: usize) -> nfs_compat::Result<Option<Vec<u8>>> {
-        let read = || match self.encoding.read_sealed(&*self.fs, &self.directory.join(name), bytes_max) {
-            Err(error) if error.is_not_found() => Ok(None),
-            read => read.map(Some),
-        };
+        let read =
+            || self.encoding.read_sealed(&*self.fs, &self.directory.join(name), bytes_max).if_present();
         if let Some(content) = read()? {
             return Ok(Some(content));
         }

@@ -206,20 +206,7 @@ fn soft_break(rest: &[u8]) -> Option<&[u8]> {
 
 /// Decodes percent encoding (RFC 2231 §4).
 pub fn percent(text: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((&first, after)) = rest.split_first() {
-        if first == b'%'
-            && let Some(octet) = hex(after.first(), after.get(1))
-        {
-            out.push(octet);
-            rest = after.get(2..).unwrap_or_default();
-        } else {
-            out.push(first);
-            rest = after;
-        }
-    }
-    out
+    percent_encoding::percent_decode(text).collect()
 }
 
 #[cfg(test)]

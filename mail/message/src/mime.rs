@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+
 use crate::header::Field;
 use crate::token::{Cursor, is_mime_token};
 use crate::{Limits, decode};
@@ -291,9 +293,7 @@ fn join_continuations(raw: Vec<Param>) -> Vec<Param> {
                 joined.extend_from_slice(b"''");
             }
             if any_encoded && !encoded {
-                for byte in value {
-                    push_percent(&mut joined, byte);
-                }
+                joined.extend(percent_encode(&value, ESCAPED).flat_map(str::bytes));
             } else {
                 joined.extend_from_slice(&value);
             }
@@ -307,14 +307,8 @@ fn join_continuations(raw: Vec<Param>) -> Vec<Param> {
     params
 }
 
-fn push_percent(out: &mut Vec<u8>, byte: u8) {
-    const HEX: [u8; 16] = *b"0123456789ABCDEF";
-    if byte.is_ascii_alphanumeric() || b"!#$&+-.^_`{}~".contains(&byte) {
-        out.push(byte);
-    } else {
-        out.extend([b'%', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
-    }
-}
+/// The octets that are escaped when a plain section joins encoded ones.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// Returns a parameter as text. Decodes the RFC 2231 form if present, and otherwise the encoded words that
 /// some mailers use.

@@ -3,6 +3,8 @@
 //!
 //! `:importance` and `:options` are parsed and ignored.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 use message::words;
 
 use crate::address::{quoted, sendable};
@@ -96,10 +98,8 @@ fn decoded(text: &str) -> String {
 
 /// Implements `:encodeurl` (RFC 5435 §6): percent-encodes all but the unreserved characters of RFC 3986.
 pub(crate) fn encoded(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
-        .collect()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 impl Notify {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use model::utf7::decode_utf7;
 use model::{Keyword, MailboxName};
-use nfs_compat::{Fs, Result};
+use nfs_compat::{Fs, IfPresent as _, Result};
 
 use crate::format::maildir::layout;
 use crate::format::maildir::lists::{Exists, Uidlist, UidlistLine, subscribed_name};
@@ -109,10 +109,8 @@ fn text(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Option<String>> {
 }
 
 fn untrimmed(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Option<String>> {
-    match fs.read(path, bytes_max) {
-        Err(error) if error.is_not_found() => Ok(None),
-        bytes => Ok(Some(crate::text::decoded(&bytes?))),
-    }
+    let Some(bytes) = fs.read(path, bytes_max).if_present()? else { return Ok(None) };
+    Ok(Some(crate::text::decoded(&bytes)))
 }
 
 /// Parses the UID list: a header `1 UIDVALIDITY NEXTUID`, then a line `UID NAME` per message.

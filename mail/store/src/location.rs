@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use model::AccountId;
 use nfs_compat::publish::publish_new;
-use nfs_compat::{Error, ErrorKind, Fs, Result, publish};
+use nfs_compat::{Error, ErrorKind, Fs, IfPresent as _, Result, publish};
 
 use crate::dovecot::{HOME_STORES, Layout, Location, StoreKind};
 use crate::paths::{Home, LOCATION};
@@ -197,10 +197,7 @@ fn text(home: &Path, at: &Location) -> String {
 /// Reads a home's location file, if it has one. A corrupt file is an error, because the mail cannot be found
 /// without it.
 pub(crate) fn read_location(fs: &dyn Fs, home: &Path, note: &Path) -> Result<Option<Location>> {
-    let text = match fs.read(note, NOTE_BYTES_MAX) {
-        Err(error) if error.is_not_found() => return Ok(None),
-        text => text?,
-    };
+    let Some(text) = fs.read(note, NOTE_BYTES_MAX).if_present()? else { return Ok(None) };
     let what = "the file is corrupt: copy the location file of another account and edit its paths";
     let corrupt = || Error::new("read the store location from", note, std::io::Error::new(InvalidData, what));
     parse(home, &text).map(Some).ok_or_else(corrupt)

@@ -12,7 +12,7 @@
 //! ROOT/.roost/owners/         the uid of each account that has its own (path built by the node)
 //! ROOT/.roost/bucket/         the token of the site's claim to its objects
 //! ROOT/.roost/catalog/        the account catalog
-//! ROOT/.roost/renamed/        the catalog's renames, for release 0.2.0; likewise deleted/
+//! ROOT/.roost/renamed/        the renames of release 0.2.0, until they are imported; likewise deleted/
 //! ROOT/.roost/holds/          a copy of each legal hold
 //! ROOT/.roost/removals/       the progress of deletions
 //! ROOT/.roost/transfers/      mail on its way from a deleted account to another

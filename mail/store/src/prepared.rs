@@ -11,7 +11,7 @@ use std::time::SystemTime;
 
 use foldhash::HashMap;
 use model::{AccountId, ContentId};
-use nfs_compat::{Fs, Metadata, Result};
+use nfs_compat::{Fs, IfPresent as _, Metadata, Result};
 
 use crate::dovecot::{self, DecodedMessage, Layout, LegacyMessage, Location};
 use crate::format::maildir::filename::{self, ParsedFileName};
@@ -163,7 +163,7 @@ impl<'a> StoreReader<'a> {
             layout::scan(fs, Tree { root: &self.at.root, escape: self.home.storage.name_escape })?
         {
             for directory in ["new", "cur"].map(|part| mailbox.join(part)) {
-                for entry in crate::format::optional(layout::files(fs, &directory))?.unwrap_or_default() {
+                for entry in layout::files(fs, &directory).if_present()?.unwrap_or_default() {
                     if let ParsedFileName::Message(name) = filename::read(&entry.name) {
                         let base = name.base.to_owned();
                         messages.push(UnadoptedMessage::File { path: directory.join(&entry.name), base });

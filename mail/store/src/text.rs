@@ -5,17 +5,19 @@
 
 use std::borrow::Cow;
 
-const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+use encoding_rs::{Encoding, UTF_8};
+
 /// DOS programs end a text file with it.
 const CONTROL_Z: &[u8] = b"\x1a";
 
 /// Returns the file without a byte order mark, converted from UTF-16 if the mark says so, and with LF line ends.
 pub(crate) fn normalized(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let bytes = match bytes {
-        [0xff, 0xfe, rest @ ..] => Cow::Owned(from_utf16(rest, u16::from_le_bytes)),
-        [0xfe, 0xff, rest @ ..] => Cow::Owned(from_utf16(rest, u16::from_be_bytes)),
-        _ => {
-            let bytes = bytes.strip_prefix(UTF8_BOM).unwrap_or(bytes);
+    let bytes = match Encoding::for_bom(bytes) {
+        Some((encoding, _)) if encoding != UTF_8 => {
+            Cow::Owned(encoding.decode(bytes).0.into_owned().into_bytes())
+        }
+        mark => {
+            let bytes = &bytes[mark.map_or(0, |(_, length)| length)..];
             Cow::Borrowed(bytes.strip_suffix(CONTROL_Z).unwrap_or(bytes))
         }
     };
@@ -38,11 +40,6 @@ pub(crate) fn decoded(bytes: &[u8]) -> String {
     };
     let bytes = normalized(bytes);
     bytes.split_inclusive(|byte| *byte == b'\n').map(decode).collect()
-}
-
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u8> {
-    let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-    String::from_utf16_lossy(&units).into_bytes()
 }
 
 /// The same text as different editors save it.

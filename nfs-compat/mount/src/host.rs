@@ -10,20 +10,19 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
-    TimeOrNow, WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite,
+    Request, SecurityContext, SetAttr, TimeOrNow, WriteFlags,
 };
 use nfs_compat::sim::{
     Attributes, FilePermissions, Lock, NameInDir, NfsClient, OpenFile, ROOT_HANDLE, SetAttributes,
 };
 use nfs_compat::{DirEntry, EntryKind, Fs as _, Result};
 use nix::fcntl::OFlag;
-use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::Server;
@@ -289,27 +288,24 @@ impl Filesystem for FuseHost {
         &self,
         _request: &Request,
         file: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        length: Option<u64>,
-        _accessed: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _changed: Option<SystemTime>,
+        changes: SetAttr,
         _handle: Option<FileHandle>,
-        _created: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _backed_up: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         self.server.tick();
-        let modified = modified.map(|time| match time {
+        let SetAttr { mode, uid, gid, size: length, mtime, .. } = changes;
+        let modified = mtime.map(|time| match time {
             TimeOrNow::SpecificTime(time) => time,
             TimeOrNow::Now => self.server.volume().now(),
         });
-        let change = SetAttributes { length, modified, mode: mode.map(permissions), uid, gid };
+        let change = SetAttributes {
+            length,
+            modified,
+            mode: mode.map(|mode| permissions(mode.bits().into())),
+            uid,
+            gid,
+        };
         match self.client.change_attributes(file.0, &change, &self.path(file.0)) {
             Ok(found) => reply.attr(&ZERO_TTL, &attributes(&found)),
             Err(error) => reply.error(errno(&error)),
@@ -321,12 +317,15 @@ impl Filesystem for FuseHost {
         _request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: Mode,
+        _umask: Mode,
         owner: Owner,
+        _contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let made = self.with_name(parent, name, |at| self.client.create_directory(at, rights(mode, owner)));
+        let made = self.with_name(parent, name, |at| {
+            self.client.create_directory(at, rights(mode.bits().into(), owner))
+        });
         reply_entry(made.and_then(|()| self.lookup_child(parent, name)), reply);
     }
 
@@ -376,14 +375,15 @@ impl Filesystem for FuseHost {
         _request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        flags: OpenFlags,
         _kill: bool,
         owner: Owner,
+        _contexts: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        match self.create_file(parent, name, rights(mode, owner), flags) {
+        match self.create_file(parent, name, rights(mode.bits().into(), owner), flags.0) {
             Ok((file, found)) => {
                 let handle = self.register_file(file);
                 reply.created(
@@ -472,16 +472,15 @@ impl Filesystem for FuseHost {
         owner: LockOwner,
         first: u64,
         last: u64,
-        kind: i32,
-        _process: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
         self.server.tick();
-        let lock = Lock { owner: owner.0, first, last, is_exclusive: kind == F_WRLCK };
+        let lock = Lock { owner: owner.0, first, last, is_exclusive: kind == LockType::Write };
         match self.client.conflicting_lock(file.0, &lock, &self.path(file.0)) {
-            Ok(None) => reply.locked(first, last, F_UNLCK, 0),
+            Ok(None) => reply.locked(first, last, LockType::Unlock, 0),
             Ok(Some(held)) => {
-                let kind = if held.is_exclusive { F_WRLCK } else { F_RDLCK };
+                let kind = if held.is_exclusive { LockType::Write } else { LockType::Read };
                 reply.locked(held.first, held.last, kind, 0);
             }
             Err(error) => reply.error(errno(&error)),
@@ -496,14 +495,14 @@ impl Filesystem for FuseHost {
         owner: LockOwner,
         first: u64,
         last: u64,
-        kind: i32,
+        kind: LockType,
         _process: u32,
         waits: bool,
         reply: ReplyEmpty,
     ) {
         self.server.tick();
-        let lock = Lock { owner: owner.0, first, last, is_exclusive: kind == F_WRLCK };
-        if kind == F_UNLCK {
+        let lock = Lock { owner: owner.0, first, last, is_exclusive: kind == LockType::Write };
+        if kind == LockType::Unlock {
             return reply_empty(self.unlock(file.0, lock), reply);
         }
         let path = self.path(file.0);

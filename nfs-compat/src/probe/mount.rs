@@ -29,7 +29,7 @@ impl Mount {
     }
 
     /// `36 35 98:0 /root /mount/point rw,noatime master:1 - ext4 /dev/sda1 rw,errors=continue`
-    pub(crate) fn parse(line: &str) -> Option<Self> {
+    pub fn parse(line: &str) -> Option<Self> {
         let (ours, filesystem) = line.split_once(" - ")?;
         let mut ours = ours.split(' ').skip(4);
         let point = ours.next()?;

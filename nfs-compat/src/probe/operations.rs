@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::{Clock, Finding, Mount, OTHER_VOLUME, Report, Severity};
-use crate::{ErrorKind, File, Fs, Result};
+use crate::{ErrorKind, File, Fs, IfPresent as _, Result};
 
 /// A smaller clock offset is reported without a warning.
 const CLOCK_OFFSET_MAX_MS: i64 = 2_000;
@@ -97,11 +97,7 @@ impl Trial<'_> {
 
     /// The inode number of `name`, or `None` if it does not exist.
     fn inode(&self, name: &str) -> Result<Option<u64>> {
-        match self.fs.metadata(&self.directory.join(name)) {
-            Ok(found) => Ok(Some(found.inode)),
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(self.fs.metadata(&self.directory.join(name)).if_present()?.map(|found| found.inode))
     }
 
     fn create(&mut self) -> Result<()> {

@@ -20,7 +20,7 @@ use futures::future::join_all;
 use model::ownership::OwnerNode;
 use model::user::account_id;
 use parking_lot::Mutex;
-use rpc::relay::{self, DeliverError, Delivered, Envelope, Message, Outcome, RECIPIENTS_MAX, Recipient};
+use rpc::relay::{self, DeliverError, Envelope, Message, Outcome, RECIPIENTS_MAX, Recipient};
 use session::refused::{self, LmtpReply};
 use store::spool::Spooled;
 use tokio::sync::oneshot;
@@ -267,8 +267,8 @@ impl<'a> Deliverer<'a> {
         group: Vec<&RecipientDelivery>,
     ) -> Vec<Attempt<()>> {
         let inline_peers = &self.router.inline_peers;
-        let accepts_inline = inline_peers.lock().contains(&node);
-        let inline = if accepts_inline { body.try_octets() } else { None };
+        let shares_tree = inline_peers.lock().contains(&node);
+        let inline = if shares_tree { body.try_octets() } else { None };
         if inline.is_none()
             && let Err(why) = self.spool_for_transfer(body).await
         {
@@ -277,7 +277,7 @@ impl<'a> Deliverer<'a> {
 
         let recipients = group.iter().map(|delivery| delivery.recipient()).collect();
         // All recipients share the sender and the message id.
-        let sender = group.first().map(|first| first.envelope.sender.to_string());
+        let sender = group.first().map(|first| first.envelope.sender.to_string()).unwrap_or_default();
         let message_id = group.first().map(|first| first.envelope.message_id.to_string()).unwrap_or_default();
         let message = Message {
             name: if inline.is_some() { String::new() } else { body.name().to_owned() },
@@ -305,15 +305,15 @@ impl<'a> Deliverer<'a> {
         let delivered =
             self.router.unless_lost(node, relay::deliver(channel, &envelope, TRANSFER_WAIT)).await;
         let outcomes = match delivered.unwrap_or_else(|lost| Err(DeliverError::Unknown(lost.to_string()))) {
-            Ok(Delivered { outcomes, accepts_inline }) => {
+            Ok(outcomes) => {
                 // The first message goes through the spool, which proves that both nodes have the same mail tree.
-                if accepts_inline && outcomes.contains(&Outcome::Stored) {
+                if outcomes.contains(&Outcome::Stored) {
                     inline_peers.lock().insert(node);
                 }
                 outcomes
             }
             Err(DeliverError::NotStored(why)) => {
-                // The node may have been rolled back to a release without inline messages.
+                // The node may have restarted with another mail tree.
                 inline_peers.lock().remove(&node);
                 tracing::warn!(node, "the owning node did not accept a delivery; will retry: {why}");
                 return unreachable(why);

@@ -49,13 +49,7 @@ impl SpareConnections {
 
 pub(super) struct NodeLink {
     pub(super) node: Arc<FullNode>,
-    connection: NodeConnection,
-}
-
-enum NodeConnection {
-    Reusable(EdgeConnection),
-    /// To a node of release 0.2.0, which closes it after the session.
-    Single(Box<dyn PeerTransport>),
+    connection: EdgeConnection,
 }
 
 impl NodeLink {
@@ -66,7 +60,7 @@ impl NodeLink {
         ended: &InputEnded,
     ) -> io::Result<(Self, LoginReply)> {
         if let Some(spare) = node.spare.take() {
-            let mut link = Self { node: Arc::clone(&node), connection: NodeConnection::Reusable(spare) };
+            let mut link = Self { node: Arc::clone(&node), connection: spare };
             match link.request(login, ended).await {
                 Ok(reply) => return Ok((link, reply)),
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
@@ -76,23 +70,15 @@ impl NodeLink {
         }
 
         let mut transport = node.dialer.connect().await?;
-        let connection = if node.reuses_connections() {
-            send(&mut transport, &EdgeRequest::Sessions).await?;
-            NodeConnection::Reusable(EdgeConnection::new(transport))
-        } else {
-            NodeConnection::Single(transport)
-        };
+        send(&mut transport, &EdgeRequest::Sessions).await?;
 
-        let mut link = Self { node, connection };
+        let mut link = Self { node, connection: EdgeConnection::new(transport) };
         let reply = link.request(login, ended).await?;
         Ok((link, reply))
     }
 
     pub(super) fn stream(&mut self) -> &mut dyn PeerTransport {
-        match &mut self.connection {
-            NodeConnection::Reusable(connection) => connection,
-            NodeConnection::Single(transport) => &mut **transport,
-        }
+        &mut self.connection
     }
 
     pub(super) async fn request(
@@ -109,7 +95,7 @@ impl NodeLink {
             let first = tokio::select! {
                 biased;
                 first = stream.read_u8() => first?,
-                _ = ended.wait(), if has_credentials && node.knows_input_ended() => {
+                _ = ended.wait(), if has_credentials => {
                     stream.write_u8(INPUT_ENDED).await?;
                     stream.flush().await?;
                     stream.read_u8().await?
@@ -125,9 +111,7 @@ impl NodeLink {
 
     /// Ends the session, and keeps the connection if the node ends it too.
     pub(super) async fn end(self) {
-        if let NodeConnection::Reusable(connection) = self.connection
-            && let Ok(Ok(connection)) = tokio::time::timeout(END_TIMEOUT, connection.end_session()).await
-        {
+        if let Ok(Ok(connection)) = tokio::time::timeout(END_TIMEOUT, self.connection.end_session()).await {
             self.node.spare.keep(connection);
         }
     }

@@ -3,7 +3,6 @@
 //! The owner is only a hint. A node that gets another node's session proxies it there.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -41,18 +40,6 @@ pub(super) struct FullNode {
     is_ready: Mutex<Option<bool>>,
     pub(super) lost: Notify,
     pub(super) spare: SpareConnections,
-    reuses_connections: AtomicBool,
-    knows_input_ended: AtomicBool,
-}
-
-impl FullNode {
-    pub(super) fn reuses_connections(&self) -> bool {
-        self.reuses_connections.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn knows_input_ended(&self) -> bool {
-        self.knows_input_ended.load(Ordering::Relaxed)
-    }
 }
 
 impl FullNodes {
@@ -82,8 +69,6 @@ pub(super) fn follow(edge: &Arc<Edge>, tls: &NodeTls, members: &[config::Member]
             is_ready: Mutex::default(),
             lost: Notify::new(),
             spare: SpareConnections::default(),
-            reuses_connections: AtomicBool::new(false),
-            knows_input_ended: AtomicBool::new(false),
         });
         tokio::spawn(watch(Arc::clone(edge), Arc::downgrade(&node)));
         all.push(node);
@@ -111,12 +96,7 @@ async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
             .flatten();
 
         *node.is_ready.lock() = reply.as_ref().ok().map(|(_, offer)| offer.is_ready);
-        let knows_input_ended = reply.as_ref().is_ok_and(|(_, offer)| offer.knows_input_ended);
-        node.knows_input_ended.store(knows_input_ended, Ordering::Relaxed);
-
-        let reuses_connections = reply.as_ref().is_ok_and(|(_, offer)| offer.reuses_connections);
-        node.reuses_connections.store(reuses_connections, Ordering::Relaxed);
-        if reuses_connections {
+        if reply.is_ok() {
             node.spare.close_old();
         } else {
             node.spare.close_all();

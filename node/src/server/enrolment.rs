@@ -278,7 +278,7 @@ impl EnrolmentService {
             let mut set_keys = settings::set_keys(&self.node.roster.applied());
             set_keys.extend(self.node.keys_lost_in_reset());
             return Ok(Description {
-                set_keys,
+                set_keys: Some(set_keys),
                 rules: crate::settings::peer_rules::for_peer(&self.node.roster.applied(), &peer),
                 sites: roster.map(|roster| self.sites_for(&roster, &peer.name)).unwrap_or_default(),
                 settings: settings::for_site(&self.node.roster.applied(), &self.node.config_file, &peer),

@@ -207,7 +207,6 @@ impl Job for AskPeers {
             let configured = node.roster.peer_sites().into_iter().find(|site| site.name == peer.name);
             let addresses = configured.map_or_else(|| peer.addresses.clone(), |site| site.peers);
             let announce = Request::Announce { addresses: roster.own_addresses() };
-            // Release 0.3.0 does not know the request.
             let _ = ask_site::<()>(&node.node_tls, &peer.name, &addresses, &announce, Patience::BRIEF).await;
 
             let Some(told) = describe(&node.node_tls, &peer.name, &addresses).await else { continue };
@@ -215,8 +214,8 @@ impl Job for AskPeers {
             let store = Arc::clone(&node.roster);
             let learn = move |roster: &mut Roster| {
                 roster.learn_from(&name, &told.sites, &store.file);
-                if !told.set_keys.is_empty() {
-                    roster.peers_keys.insert(name.clone(), told.set_keys.clone());
+                if let Some(keys) = told.set_keys.as_ref().filter(|keys| !keys.is_empty()) {
+                    roster.peers_keys.insert(name.clone(), keys.clone());
                 }
                 if !told.rules.is_empty() {
                     roster.peers_rules.insert(name.clone(), told.rules.clone());

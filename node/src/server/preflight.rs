@@ -60,14 +60,13 @@ pub(super) fn examine_settings(config: &Config, keys: &Arc<KeyFiles>) -> Preflig
 }
 
 /// Runs the checks that need nothing but the configuration itself.
-pub(crate) fn examine_text(file: &NodeFile, config: &Config) -> PreflightReport {
-    let warnings = [file.ignored_keys(), config.unserved_sources()].concat();
-    PreflightReport { warnings, ..PreflightReport::default() }
+pub(crate) fn examine_text(config: &Config) -> PreflightReport {
+    PreflightReport { warnings: config.unserved_sources(), ..PreflightReport::default() }
 }
 
 /// Runs all checks. If the process runs as root, it permanently switches to the user in `node.run_as`.
 pub(crate) fn examine(file: &NodeFile, config: &Config) -> PreflightReport {
-    let mut report = examine_text(file, config);
+    let mut report = examine_text(config);
     let fs = DiskFs::new();
     if config.listen.all().next().is_none()
         && config.listen.peer.is_none()

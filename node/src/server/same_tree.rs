@@ -108,7 +108,7 @@ impl TreeCheck {
         while let Some(answer) = calls.next().await {
             let Some((node, mut sighting)) = answer else { continue };
             // Of a node that cannot look, it is only known that its tree is not an empty directory.
-            if sighting.is_serving && matches!(sighting.view, TreeView::Unsupported | TreeView::Unreadable) {
+            if sighting.is_serving && sighting.view == TreeView::Unreadable {
                 sighting = if was_served { AGREES } else { REFUSES };
             }
             sightings.insert(node, sighting);

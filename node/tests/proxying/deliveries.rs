@@ -185,7 +185,7 @@ fn an_owner_refuses_an_inline_message_that_is_corrupt_or_too_long() {
                 received: content,
             },
             known: 0,
-            sender: None,
+            sender: "sender@example.com".into(),
             message_id: String::new(),
         };
         let router = &world.edge.running().services.router;
@@ -198,6 +198,6 @@ fn an_owner_refuses_an_inline_message_that_is_corrupt_or_too_long() {
             "{result:?}"
         );
     }
-    assert_eq!(transfer(&short, &short).unwrap().outcomes, [relay::Outcome::Stored]);
+    assert_eq!(transfer(&short, &short).unwrap(), [relay::Outcome::Stored]);
     assert_eq!(inbox_count(&world.two, ADA), 1);
 }

@@ -48,7 +48,7 @@ pub(crate) async fn send(
     seen: &VersionVector,
 ) -> Result<CompareStats, StreamEnd> {
     let has_some = state.version().meet(seen).iter().next().is_some();
-    if !call.supports_compare() || !has_some {
+    if !has_some {
         let octets = compute(move || encode_state(&state)).await??;
         call.send(ReplicationFrame::State { octets: octets.len() as u64 }).await?;
         let sent = CompareStats { octets: octets.len(), rounds: None };

@@ -5,7 +5,6 @@
 
 mod early_account;
 pub(crate) mod gate;
-pub(crate) mod old_release;
 pub(crate) mod permission;
 pub(crate) mod pull;
 pub(crate) mod push;
@@ -22,7 +21,6 @@ use tokio::sync::watch;
 use crate::error::ReplicationError;
 use crate::replicator::{PeerSite, Replicator};
 use gate::Gate;
-use old_release::PeerReleases;
 use push::Revision;
 
 /// Removing a large account takes time. A call that exceeds this is repeated.
@@ -47,7 +45,6 @@ struct ExchangeState {
     last_call_ms: Option<u64>,
     /// The consecutive replies in which the peer reported that it does not reach this site.
     one_way_replies: u32,
-    releases: PeerReleases,
     /// The peer's digest of each shard when this node last had all that the peer shares of it.
     pulled: Option<[u64; SHARDS]>,
     /// Records with a change that the peer may not send. It can still arrive from another site.
@@ -101,7 +98,6 @@ impl Replicator {
         let reaches_us = reply.reaches & 1 << self.slot.slot() != 0;
         state.one_way_replies = if reaches_us { 0 } else { state.one_way_replies.saturating_add(1) };
         state.reported = reply.catalog;
-        state.releases.observe(reply.catalog, self.now_ms());
         drop(state);
 
         if is_back || is_new_process {
@@ -115,7 +111,6 @@ impl Replicator {
         self.note_refill_state(peer, call);
         let now_ms = self.now_ms();
         let mut state = peer.exchange.state.lock();
-        state.releases.observe(call.catalog, now_ms);
         let last_ms = state.last_call_ms.replace(now_ms);
         drop(state);
 

@@ -36,28 +36,13 @@ pub(crate) async fn run(host: &dyn Host, peer: &PeerSite) {
             continue;
         }
 
-        let source = {
+        let is_current = {
             let state = exchange.state.lock();
-            let is_current = state.pulled.as_ref().map(combine) == state.releases.digest(state.reported);
-            if is_current && closing.is_none() {
-                Source::Nothing
-            } else if state.reported.is_some() {
-                Source::ConnectedNode
-            } else if state.releases.digest(None).is_some() {
-                Source::UpgradedNode
-            } else {
-                Source::Nothing
-            }
+            state.reported.is_some_and(|theirs| state.pulled.as_ref().map(combine) == Some(theirs.own))
         };
         let began = time::now();
-        let fetched = match source {
-            Source::Nothing => Ok(0),
-            Source::ConnectedNode => {
-                let channel = peer.any.borrow().clone();
-                peer.pull(host, channel).await
-            }
-            Source::UpgradedNode => peer.pull_from_upgraded_node(host).await,
-        };
+        let channel = peer.any.borrow().clone();
+        let fetched = if is_current && closing.is_none() { Ok(0) } else { peer.pull(host, channel).await };
 
         let outcome = match fetched {
             Ok(records) => {
@@ -78,17 +63,9 @@ pub(crate) async fn run(host: &dyn Host, peer: &PeerSite) {
     }
 }
 
-/// Where a round pulls from.
-enum Source {
-    Nothing,
-    ConnectedNode,
-    /// The connected node has no catalog, but another node of its site has.
-    UpgradedNode,
-}
-
 impl PeerSite {
     /// Runs one round, and returns the number of records that it fetched.
-    pub(super) async fn pull(&self, host: &dyn Host, channel: Channel) -> Result<usize, ReplicationError> {
+    async fn pull(&self, host: &dyn Host, channel: Channel) -> Result<usize, ReplicationError> {
         let run = self.exchange.state.lock().run;
         let mut theirs = digests_of(&self.fetch(&channel, &[]).await?)?;
         if !self.wanted_shards(host, &theirs).is_empty() {

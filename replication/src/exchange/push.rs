@@ -1,16 +1,14 @@
 //! Takes one account's record to its owner at a peer site, and waits until that has carried it out.
 //!
-//! Commands do this. So does a background task, for a peer that cannot pull: one with nodes of an older release, or
-//! one that cannot call this site.
+//! Commands do this. So does a background task, for a peer that cannot call this site, and so cannot pull.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use catalog::{AccountRecord, Entry, Generation, coding};
 use futures::future::BoxFuture;
 use futures::future::join_all;
-use model::SiteId;
 use model::user::UserName;
-use rpc::peer::Channel;
 use rpc::replication::{self, Receipt};
 
 use super::permission::is_news;
@@ -41,7 +39,7 @@ impl Revision {
 
 impl ExchangeState {
     pub(super) fn needs_push(&self) -> bool {
-        self.releases.has_old_node() || self.one_way_replies > ONE_WAY_REPLIES_MAX
+        self.one_way_replies > ONE_WAY_REPLIES_MAX
     }
 }
 
@@ -57,28 +55,23 @@ impl Replicator {
             for peer in
                 self.peers.iter().filter(|peer| peer.policy.sends_record(&host.catalog().read(), entry))
             {
-                calls.push(
-                    async move { Some((peer.name.clone(), self.push(&**host, peer, entry).await.err()?)) },
-                );
+                calls.push(async move { Some((peer.name.clone(), self.push(peer, entry).await.err()?)) });
             }
             join_all(calls).await.into_iter().flatten().collect()
         })
     }
 
     /// Does nothing if the peer has confirmed the record's deletions and renames.
-    pub(crate) async fn push(
-        &self,
-        host: &dyn Host,
-        peer: &PeerSite,
-        entry: &Entry,
-    ) -> Result<(), ReplicationError> {
+    async fn push(&self, peer: &PeerSite, entry: &Entry) -> Result<(), ReplicationError> {
         if peer.has_confirmed(&entry.record) {
             return Ok(());
         }
 
+        let record = Bytes::from(coding::encode(&entry.record)?);
         let mut channel = peer.any.borrow().clone();
         for _ in 0..REDIRECTS_MAX {
-            match peer.while_up(self.push_to_node(host, peer.slot, &channel, entry)).await? {
+            let call = async { Ok(replication::announce(channel.clone(), record.clone()).await?) };
+            match peer.while_up(call).await? {
                 Receipt::Joined(_) => {
                     peer.exchange
                         .state
@@ -100,26 +93,13 @@ impl Replicator {
         Err(ReplicationError::NoOwner)
     }
 
-    async fn push_to_node(
-        &self,
-        host: &dyn Host,
-        site: SiteId,
-        channel: &Channel,
-        entry: &Entry,
-    ) -> Result<Receipt, ReplicationError> {
-        match replication::announce(channel.clone(), coding::encode(&entry.record)?.into()).await? {
-            Some(receipt) => Ok(receipt),
-            None => self.push_to_old_node(host, site, channel, entry).await,
-        }
-    }
-
     async fn push_all(&self, host: &dyn Host, peer: &PeerSite) -> Result<(), ReplicationError> {
         let mut outcome = Ok(());
         for shard in 0..=u8::MAX {
             let entries: Vec<Entry> = host.catalog().read().shard(shard).collect();
             for entry in &entries {
                 let is_sent = peer.policy.sends_record(&host.catalog().read(), entry);
-                if is_sent && let Err(why) = self.push(host, peer, entry).await {
+                if is_sent && let Err(why) = self.push(peer, entry).await {
                     outcome = Err(why.for_user(entry.user()));
                 }
             }

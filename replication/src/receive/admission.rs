@@ -12,6 +12,7 @@ use catalog::{AccountRecord, Entry, coding};
 use model::AccountId;
 use model::user::account_id;
 use model::user_pattern::AccountNames;
+use rpc::release::TOO_OLD;
 use rpc::replication::{Receipt, StreamOpening};
 
 use super::ChangeReceiver;
@@ -68,13 +69,10 @@ impl ChangeReceiver {
     ) -> Result<AccountRecord, Receipt> {
         let not_accepted = || Receipt::unavailable(ReplicationError::NotAccepted);
         let is_user_shared = from.policy.accepts(&AccountNames::only(&opening.user));
-        let record: AccountRecord = if !opening.record.is_empty() {
-            coding::decode(&opening.record).map_err(Receipt::unavailable)?
-        } else if is_user_shared {
-            self.record_of_old_opening(from, opening).await?
-        } else {
-            return Err(not_accepted());
-        };
+        if opening.record.is_empty() {
+            return Err(Receipt::unavailable(format!("site {} is refused: {TOO_OLD}", from.name)));
+        }
+        let record: AccountRecord = coding::decode(&opening.record).map_err(Receipt::unavailable)?;
 
         {
             let table = self.host.catalog().read();

@@ -8,7 +8,7 @@ use catalog::coding;
 use futures::future::BoxFuture;
 use rpc::PeerIdentity;
 use rpc::replication::{
-    AccountChange, CatalogPage, Handler, InboundCall, Receipt, SiteHeartbeat, StreamOpening, SurveyedAccount,
+    CatalogPage, Handler, InboundCall, Receipt, SiteHeartbeat, StreamOpening, SurveyedAccount,
 };
 
 use super::{ChangeReceiver, InboundStream};
@@ -108,11 +108,6 @@ impl Handler for ReplicationHandler {
     async fn announce(&self, from: PeerIdentity, record: Bytes) -> Result<(), Receipt> {
         let PeerCall { receiver, peer, .. } = self.call_from(&from).map_err(refusal)?;
         receiver.carry_out(&peer, coding::decode(&record).map_err(Receipt::unavailable)?).await
-    }
-
-    async fn change(&self, from: PeerIdentity, change: AccountChange) -> Result<(), Receipt> {
-        let PeerCall { receiver, peer, .. } = self.call_from(&from).map_err(refusal)?;
-        receiver.apply_old_change(&peer, change).await
     }
 
     async fn has_sent_all(&self, to: PeerIdentity) -> bool {

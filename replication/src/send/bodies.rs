@@ -67,7 +67,7 @@ impl StreamSender {
 
     /// Tells the peer which of the bodies this site does not keep, and returns whether there are any.
     ///
-    /// An empty body says so. Earlier releases ignore it, as they do any body that does not match its message.
+    /// An empty body says so.
     async fn decline(
         &self,
         call: &line_protocol::ReplicationCall,

@@ -519,7 +519,7 @@ impl StreamSender {
         self.end_batch(call, self.shown(), true).await?;
         let there = self.receipt(call).await?;
         if there.digest.is_empty() || there.acked.seen != *state.version() {
-            // The account changed meanwhile, or the peer runs the previous release.
+            // The account changed meanwhile.
             return Ok(there);
         }
 

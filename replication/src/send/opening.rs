@@ -15,8 +15,7 @@ use crate::wire;
 impl StreamSender {
     pub(super) async fn open(&self, seen: &VersionVector) -> Result<OpenedStream, StreamEnd> {
         let host = &**self.replicator.host.get().ok_or(StreamEnd::NotOurs)?;
-        let mut opening =
-            self.opening(host, seen).await.map_err(|why| StreamEnd::Refused(why.to_string()))?;
+        let mut opening = self.opening(host, seen).map_err(|why| StreamEnd::Refused(why.to_string()))?;
 
         let mut channel = self.peer.any.borrow().clone();
         for round_trips in 1..=REDIRECTS_MAX {
@@ -46,15 +45,9 @@ impl StreamSender {
         Err(StreamEnd::NotYet(ReplicationError::NoOwner.to_string()))
     }
 
-    async fn opening(
-        &self,
-        host: &dyn Host,
-        seen: &VersionVector,
-    ) -> Result<StreamOpening, ReplicationError> {
+    fn opening(&self, host: &dyn Host, seen: &VersionVector) -> Result<StreamOpening, ReplicationError> {
         let account = &self.stream.account;
         let entry = host.catalog().read().get(account.id()).ok_or(ReplicationError::NotInCatalog)?;
-        // Boxed, because it is large and every stream's task would have room for it.
-        Box::pin(self.replicator.check_opening(host, &self.peer, &entry)).await?;
 
         Ok(StreamOpening {
             user: self.stream.user.clone(),

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::client::{InputTask, Replies};
 use super::server::{EVENTS_MAX, Events, Input, InputError, first_call};
@@ -121,15 +121,7 @@ pub enum CommandForwardError {
 
 impl From<Status> for CommandForwardError {
     fn from(status: Status) -> Self {
-        if status.code() == Code::Unimplemented {
-            Self::Refused(
-                "it does not support forwarded commands: run the same version of roost on both".into(),
-            )
-        } else if is_refusal(&status) {
-            Self::Refused(status.message().to_owned())
-        } else {
-            Self::Unreachable(text(&status))
-        }
+        if is_refusal(&status) { Self::Refused(text(&status)) } else { Self::Unreachable(text(&status)) }
     }
 }
 

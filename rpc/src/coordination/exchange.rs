@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A stream is opened only after a single call has succeeded. Such calls therefore report why a node cannot be
-//!   reached, and serve release 0.4.0.
+//!   reached.
 //! - When the stream ends, all its calls fail at once.
 
 use std::collections::HashMap;

@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::exchange::{Exchange, Exchanged};
 use crate::PeerIdentity;
+use crate::release::TOO_OLD;
 use crate::status::{is_connection_refused, is_refusal};
 
 /// The protocol version for group 0, whose messages are unchanged from before groups existed. Incremented on
@@ -133,7 +134,10 @@ impl Client {
         let answer =
             self.wire.clone().call(request).await.map_err(|status| call_error(&status))?.into_inner();
 
-        if answer.accepts_exchange && self.open_exchange().is_none() {
+        if !answer.accepts_exchange {
+            return Err(CallError::NoAnswer(TOO_OLD.to_owned()));
+        }
+        if self.open_exchange().is_none() {
             *self.exchange.lock() = Some(Arc::new(Exchange::open(self.wire.clone(), &self.runtime)));
         }
         Ok(answer.payload)

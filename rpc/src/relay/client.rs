@@ -10,7 +10,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::wire::{self, admission, frame, relay_client::RelayClient};
-use super::{Declined, Delivered, Envelope, MESSAGE_BYTES_MAX, Outcome, Pipe, RelayOpen};
+use super::{Declined, Envelope, MESSAGE_BYTES_MAX, Outcome, Pipe, RelayOpen};
 use crate::status::{is_connect_error, is_refusal, text};
 
 /// Why a proxied session could not be opened. The session was not started.
@@ -94,7 +94,7 @@ pub fn deliver(
     channel: Channel,
     envelope: &Envelope,
     within: Duration,
-) -> BoxFuture<'_, Result<Delivered, DeliverError>> {
+) -> BoxFuture<'_, Result<Vec<Outcome>, DeliverError>> {
     Box::pin(async move {
         let answered = tokio::time::timeout(within, client(channel).deliver(envelope.to_wire())).await;
         let delivered = match answered {
@@ -110,7 +110,7 @@ pub fn deliver(
         };
         let outcomes: Vec<_> = delivered.outcomes.into_iter().map(Outcome::from_wire).collect();
         if outcomes.len() == envelope.recipients.len() {
-            Ok(Delivered { outcomes, accepts_inline: delivered.accepts_inline })
+            Ok(outcomes)
         } else {
             Err(DeliverError::Unknown(
                 "the number of outcomes does not match the number of recipients".to_owned(),

@@ -141,8 +141,8 @@ pub struct Envelope {
     pub message: Message,
     /// The front end's ownership version.
     pub known: u64,
-    /// The `MAIL FROM` address, empty for the null sender. `None` if the front end does not send this field.
-    pub sender: Option<String>,
+    /// The `MAIL FROM` address, empty for the null sender.
+    pub sender: String,
     /// The `Message-ID` field, for the log.
     pub message_id: String,
 }
@@ -176,15 +176,6 @@ pub struct Recipient {
     pub ignores_detail: bool,
     /// The ORCPT address.
     pub original_address: Option<String>,
-}
-
-/// The owner's reply to a delivery.
-#[derive(Debug)]
-pub struct Delivered {
-    /// One for each recipient, in the same order.
-    pub outcomes: Vec<Outcome>,
-    /// Whether the node knows [`Message::inline`].
-    pub accepts_inline: bool,
 }
 
 /// The result of a delivery for one recipient.
@@ -341,7 +332,7 @@ impl Envelope {
             recipients: self.recipients.iter().map(recipient).collect(),
             message: Some(self.message.to_wire()),
             known: self.known,
-            sender: self.sender.clone(),
+            sender: Some(self.sender.clone()),
             message_id: self.message_id.clone(),
         }
     }
@@ -351,7 +342,8 @@ impl Envelope {
         if recipients.is_empty() || recipients.len() > RECIPIENTS_MAX || session.len() > SESSION_BYTES_MAX {
             return Err("no recipients, or too many");
         }
-        if sender.as_ref().is_some_and(|sender| sender.len() > ADDRESS_BYTES_MAX) {
+        let sender = sender.ok_or("an envelope without a sender")?;
+        if sender.len() > ADDRESS_BYTES_MAX {
             return Err("a sender address that is too long");
         }
         if message_id.len() > TEXT_BYTES_MAX {

@@ -347,7 +347,7 @@ fn envelope(users: &[&str]) -> Envelope {
         recipients: users.iter().map(recipient).collect(),
         message,
         known: 0,
-        sender: Some("bob@example.org".into()),
+        sender: "bob@example.org".into(),
         message_id: "<1@example.org>".into(),
     }
 }
@@ -356,7 +356,7 @@ fn envelope(users: &[&str]) -> Envelope {
 async fn a_delivery_has_one_outcome_per_recipient() {
     let (channels, served) = pair().await;
     let sent = envelope(&["ada", "full", "moved"]);
-    let outcomes = relay::deliver(channels.to(2).unwrap(), &sent, WITHIN).await.unwrap().outcomes;
+    let outcomes = relay::deliver(channels.to(2).unwrap(), &sent, WITHIN).await.unwrap();
     assert_eq!(outcomes[0], Outcome::Stored);
     assert!(matches!(&outcomes[1], Outcome::Refused(reply) if reply.code == 552));
     assert_eq!(outcomes[2], Outcome::NotOwner(7));
@@ -364,9 +364,10 @@ async fn a_delivery_has_one_outcome_per_recipient() {
 }
 
 #[tokio::test]
-async fn a_null_sender_is_distinguished_from_an_absent_one() {
+async fn a_null_sender_arrives_as_one() {
     let (channels, served) = pair().await;
-    let sent = [None, Some(String::new())].map(|sender| Envelope { sender, ..envelope(&["ada"]) });
+    let sent =
+        ["bob@example.org".to_owned(), String::new()].map(|sender| Envelope { sender, ..envelope(&["ada"]) });
     for envelope in &sent {
         relay::deliver(channels.to(2).unwrap(), envelope, WITHIN).await.unwrap();
     }
@@ -493,7 +494,7 @@ async fn garbage_and_plain_text_are_refused_with_advice() {
 #[tokio::test]
 async fn another_version_of_the_wire_is_refused_in_the_handshake() {
     let (_, served) = pair().await;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = tls_trust::provider();
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

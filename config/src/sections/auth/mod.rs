@@ -11,7 +11,7 @@ use auth::variables::{Template, VariableSource};
 use super::{Config, Listen};
 use crate::check::{check_command, check_duration};
 use crate::file::Reader;
-use crate::key::OnRole::{Ignored, Used};
+use crate::key::OnRole::Used;
 use crate::key::{Copied, Scope};
 use crate::named::IdentityFile;
 use crate::section::{Tables, section};
@@ -34,19 +34,15 @@ section! {
         /// If `true`, plaintext_without_tls does not apply to listen.sasl, where the MTA has its own rule.
         mta_decides_plaintext: bool = false,
         /// Domain appended to user names that have none.
-        #[key(edge = Ignored)]
         default_realm: Option<String> = None,
         /// Rewrites each name before it is looked up. "%n" drops the domain.
-        #[key(edge = Ignored)]
         username_format: Option<String> = None,
         /// The characters that the name of a login or a recipient may have. Any other name is unknown. "" allows all.
-        #[key(edge = Ignored)]
         username_chars: String = String::new(),
         /// Separates the names in USER*MASTER, if there is a master passdb. "" allows only SASL PLAIN's form.
         master_separator: String = "*".to_owned(),
         /// How long an answer from SQL or LDAP is reused. A changed password or a disabled login takes this
         /// long to apply.
-        #[key(edge = Ignored)]
         cache: Duration = Duration::ZERO,
         /// Delay after the first failed login from an address. It doubles with each further failure.
         failure_delay: Duration = Duration::from_secs(2),
@@ -61,27 +57,24 @@ section! {
         #[key(copied = Copied::AtFirst, edge = Used)]
         trusted_networks: Vec<Network> = Vec::new(),
         /// Networks of the MTAs that may use listen.sasl besides this host. They send passwords in plain text.
-        #[key(copied = Copied::AtFirst, edge = Ignored)]
+        #[key(copied = Copied::AtFirst)]
         sasl_networks: Vec<Network> = Vec::new(),
         /// The values of the field host that mean this site. A user who has proxy_maybe and another host
         /// cannot log in.
-        #[key(copied = Copied::AtFirst, edge = Ignored)]
+        #[key(copied = Copied::AtFirst)]
         local_hosts: Vec<String> = Vec::new(),
         /// Whether an IMAP client may use UNAUTHENTICATE to log in again on the same connection. Behind a proxy
         /// that checks logins, that would open any account. It is never offered to trusted_networks.
-        #[key(edge = Ignored)]
         unauthenticate: bool = false,
         /// Maximum number of password hashes computed concurrently. 0 means one per processor.
-        #[key(scope = Scope::SiteOrNode, edge = Ignored)]
+        #[key(scope = Scope::SiteOrNode)]
         hashes_max: u32 = 0,
         /// The dictionary that receives the time of each login, in UNIX seconds.
-        #[key(copied = Copied::AtFirst, edge = Ignored)]
+        #[key(copied = Copied::AtFirst)]
         last_login_to: Option<String> = None,
         /// The key of that time, below "shared/". %s is the service.
-        #[key(edge = Ignored)]
         last_login_key: String = "last-login/%u".to_owned(),
         /// The services that count as a login: "imap", "pop3", "sieve", "jmap", "lmtp" and "lda".
-        #[key(edge = Ignored)]
         last_login_services: Vec<Service> = vec![Service::Imap, Service::Pop3],
         /// Logins with Kerberos tickets.
         #[key(copied = Copied::AtFirst)]

@@ -181,7 +181,7 @@ fn client_identity(
     let chain = CertificateDer::pem_slice_iter(&chain).flatten().collect();
     let key = PrivateKeyDer::from_pem_slice(&key)
         .map_err(|_| SettingsError::invalid("tls_key_file", "it has no PEM key without a password"))?;
-    let certified = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider());
+    let certified = CertifiedKey::from_der(chain, key, &tls_trust::provider());
     let certified = certified.map_err(|error| {
         SettingsError::invalid(
             "tls_cert_file",

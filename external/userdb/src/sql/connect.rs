@@ -1,6 +1,7 @@
 //! Translates Dovecot's `driver` and `connect` settings into one URL for each server.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -75,13 +76,17 @@ pub(crate) fn with_option_file(connect: &str, read: ReadFile<'_>) -> Result<Stri
 
     let mut group = String::new();
     let mut found = BTreeMap::new();
-    for line in dovecot_conf::read_text(unquote(file).as_ref(), read)?.lines().map(str::trim) {
+    let file = PathBuf::from(unquote(file));
+    for (number, line) in (1..).zip(dovecot_conf::read_text(&file, read)?.lines().map(str::trim)) {
         if let Some(name) = line.strip_prefix('[') {
             group = name.trim_end_matches(']').trim().to_ascii_lowercase();
         } else if let Some((key, text)) = line.split_once('=')
             && (group == "client"
                 || value("option_group").is_some_and(|own| own.eq_ignore_ascii_case(&group)))
         {
+            if !line.starts_with(['#', ';']) {
+                dovecot_conf::check_line(&file, number, line)?;
+            }
             let key = match key.trim().to_ascii_lowercase().replace('-', "_") {
                 key if key == "database" => "dbname".to_owned(),
                 key if key == "socket" => "host".to_owned(),

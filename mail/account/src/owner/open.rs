@@ -17,7 +17,7 @@ use journal::{
     CheckpointName, CheckpointPin, Entry, JournalCorruption, Mark, ReadError, Tail, read_exact, read_tail,
 };
 use model::{AccountId, ReplicaId, Stamp};
-use nfs_compat::{ErrorKind, Fs};
+use nfs_compat::{ErrorKind, Fs, IfPresent as _};
 use store::heal::{DamageKind, Healed};
 use store::index::checkpoint::{self, Chain, CheckpointError};
 use store::paths::Home;
@@ -530,10 +530,7 @@ impl LoadedAccount {
 
 /// The highest segment name in use. New segments must have higher names.
 fn newest_segment(setup: &Setup) -> Result<Option<journal::SegmentName>, OpenError> {
-    let entries = match setup.fs.read_dir(&setup.home.journal()) {
-        Err(error) if error.is_not_found() => return Ok(None),
-        entries => entries?,
-    };
+    let Some(entries) = setup.fs.read_dir(&setup.home.journal()).if_present()? else { return Ok(None) };
     Ok(entries.iter().filter_map(|entry| journal::SegmentName::parse(entry.name.to_str()?)).max())
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn shown_identifier(users: &dyn UserHistory, stored: &str) -> Option<
     Some(Identifier { subject, is_negative }.to_string())
 }
 
-/// The identifier for a new entry. It is plain if possible, because release 0.2.0 understands no other.
+/// The identifier for a new entry. It is plain if possible.
 pub(crate) fn stored_identifier(users: &dyn UserHistory, shown: &str) -> String {
     if let AclSubject::User(name) = Identifier::of_stored(shown).subject
         && users.user_today(&name, 0).as_ref() != Some(&name)

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use bincode::Options as _;
 use model::{MailboxId, ModSeq, Uid, UidValidity};
-use nfs_compat::Fs;
+use nfs_compat::{Fs, IfPresent as _};
 use serde::{Deserialize, Serialize};
 
 use super::{RefreshContext, VirtualError};
@@ -166,10 +166,7 @@ fn last_file(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<u64> {
 
 /// Returns `None` if the file is missing or damaged.
 fn read_file(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<Option<MapFile>> {
-    let bytes = match fs.read(path, FILE_BYTES_MAX) {
-        Err(error) if error.is_not_found() => return Ok(None),
-        read => read?,
-    };
+    let Some(bytes) = fs.read(path, FILE_BYTES_MAX).if_present()? else { return Ok(None) };
     let data = bytes.split_last_chunk::<32>().filter(|(data, hash)| blake3::hash(data) == **hash);
     Ok(data.and_then(|(data, _)| bincode::DefaultOptions::new().deserialize(data).ok()))
 }

@@ -16,9 +16,8 @@ use std::path::{Path, PathBuf};
 
 use model::AccountId;
 use nfs_compat::probe::remove_all;
-use nfs_compat::{DirEntry, EntryKind, Error, Fs, Result};
+use nfs_compat::{DirEntry, EntryKind, Error, Fs, IfPresent as _, Result};
 
-use crate::format::optional;
 pub use present::{PresentStore, Removals};
 
 /// Begins the name of a move's own directory, in the source and in the target.
@@ -63,7 +62,7 @@ impl Proof<'_> {
     pub fn destroy(&self, fs: &dyn Fs, directory: &Path) -> Result<Option<Unproven>> {
         let unproven = self.find_unproven(fs, directory)?;
         if unproven.is_none() {
-            optional(remove_all(fs, directory))?;
+            remove_all(fs, directory).if_present()?;
         }
         Ok(unproven)
     }
@@ -105,7 +104,7 @@ enum Descend {
 fn walk(fs: &dyn Fs, top: &Path, visit: &mut dyn FnMut(&Path, &DirEntry) -> Result<Descend>) -> Result<()> {
     let mut directories = vec![top.to_owned()];
     while let Some(directory) = directories.pop() {
-        for entry in optional(fs.read_dir(&directory))?.unwrap_or_default() {
+        for entry in fs.read_dir(&directory).if_present()?.unwrap_or_default() {
             let path = directory.join(&entry.name);
             if visit(&path, &entry)? == Descend::Yes && entry.kind == EntryKind::Directory {
                 directories.push(path);

@@ -9,14 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nfs_compat::auxiliary::{is_dbox_name, is_in_hold};
-use nfs_compat::{EntryKind, Fs, Result};
+use nfs_compat::{EntryKind, Fs, IfPresent as _, Result};
 
 use super::{Descend, Unproven, is_move_directory, walk};
 use crate::dovecot::may_be_mail;
 use crate::format::adopted::Reference;
 use crate::format::dbox::Dbox;
 use crate::format::maildir::base_epoch;
-use crate::format::optional;
 
 /// A listing misses a file that a client moves meanwhile.
 const LISTINGS_MAX: usize = 5;
@@ -89,7 +88,7 @@ impl<'a> PresentStore<'a> {
             let role = role_of(path);
             if entry.kind == EntryKind::File
                 && role != FileRole::Auxiliary
-                && let Some(found) = optional(fs.metadata(path))?
+                && let Some(found) = fs.metadata(path).if_present()?
             {
                 open.push(FormerFile { path: path.to_owned(), role, length: found.length });
             }
@@ -131,7 +130,7 @@ impl<'a> PresentStore<'a> {
             walk(fs, place, &mut |path, entry| {
                 if entry.kind == EntryKind::File
                     && role_of(path) != FileRole::Auxiliary
-                    && let Some(metadata) = optional(fs.metadata(path))?
+                    && let Some(metadata) = fs.metadata(path).if_present()?
                 {
                     let length = found.entry(key(path)).or_default();
                     *length = metadata.length.max(*length);

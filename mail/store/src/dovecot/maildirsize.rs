@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use nfs_compat::{Error, Fs, Result};
+use nfs_compat::{Error, Fs, IfPresent as _, Result};
 
 pub(super) const FILE: &str = "maildirsize";
 /// More than enough for two numbers.
@@ -23,10 +23,7 @@ impl MaildirQuota {
     /// `InvalidData` error.
     pub fn read(fs: &dyn Fs, root: &Path) -> Result<Option<Self>> {
         let path = root.join(FILE);
-        let bytes = match fs.read(&path, LINE_BYTES_MAX) {
-            Err(error) if error.is_not_found() => return Ok(None),
-            bytes => bytes?,
-        };
+        let Some(bytes) = fs.read(&path, LINE_BYTES_MAX).if_present()? else { return Ok(None) };
         let text = crate::text::decoded(&bytes).to_ascii_uppercase();
         let quota = Self::parse(text.lines().next().unwrap_or_default()).ok_or_else(|| {
             let what = "the first line must be a limit such as 1000000S,1000C";

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use nfs_compat::{DirEntry, EntryKind, Fs, Metadata, Result};
+use nfs_compat::{DirEntry, EntryKind, Fs, IfPresent as _, Metadata, Result};
 
 /// The Sieve scripts left by the previous server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -114,10 +114,7 @@ fn entries(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {
 
 /// Returns the metadata of `path`, following symlinks, or `None` if the target does not exist.
 fn target_metadata(fs: &dyn Fs, path: &Path) -> Result<Option<Metadata>> {
-    match fs.metadata(path) {
-        Err(error) if error.is_not_found() => Ok(None),
-        found => found.map(Some),
-    }
+    fs.metadata(path).if_present()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::{MailboxId, Uid};
-use nfs_compat::{Fs, Result};
+use nfs_compat::{Fs, IfPresent as _, Result};
 
 use super::acl;
 use super::cache::{apply_save_dates, describe_missing};
@@ -144,10 +144,7 @@ fn message(
 ) -> Result<Option<LegacyMessage>> {
     let file: Arc<str> = format!("{}/u.{uid}", directory.below).into();
     let root = if is_alternative && let Some(alternative) = &at.alternative { alternative } else { &at.root };
-    let open = match fs.open(&root.join(&*file)) {
-        Err(error) if error.is_not_found() => return Ok(None),
-        open => open?,
-    };
+    let Some(open) = fs.open(&root.join(&*file)).if_present()? else { return Ok(None) };
     let stored = scan(&mut Window::new(&*open)?, &file, damage)?;
     let Some(stored) = stored.first() else { return Ok(None) };
 

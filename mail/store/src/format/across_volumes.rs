@@ -5,10 +5,9 @@
 use std::io::ErrorKind::CrossesDevices;
 use std::path::Path;
 
-use nfs_compat::{EntryKind, Error, Fs, Result, link_or_copy};
+use nfs_compat::{EntryKind, Error, Fs, IfPresent as _, Result, link_or_copy};
 
 use super::maildir::ID_FILE;
-use super::optional;
 use crate::destroy;
 
 pub(super) fn crosses_volumes(error: &Error) -> bool {
@@ -52,7 +51,7 @@ fn remove_copied(fs: &dyn Fs, from: &Path, copy: &Path, kind: EntryKind) -> Resu
     let mut entries = fs.read_dir(copy)?;
     entries.sort_by_key(|entry| (entry.name == ID_FILE, entry.name == "cur"));
     for entry in entries {
-        optional(remove_copied(fs, &from.join(&entry.name), &copy.join(&entry.name), entry.kind))?;
+        remove_copied(fs, &from.join(&entry.name), &copy.join(&entry.name), entry.kind).if_present()?;
     }
     fs.remove_dir(from)
 }

@@ -22,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use model::{Epoch, MailboxId};
-use nfs_compat::{Error, Fs, Result};
+use nfs_compat::{Error, Fs, IfPresent as _, Result};
 
 use crate::body::Body;
 use crate::dovecot::StoreKind;
@@ -156,16 +156,7 @@ fn missing(operation: &'static str, path: &Path) -> Error {
 
 /// Maps success to true and a not-found error to false.
 fn found<T>(looked: Result<T>) -> Result<bool> {
-    Ok(optional(looked)?.is_some())
-}
-
-/// Maps a not-found error to `None`.
-pub(crate) fn optional<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Ok(value) => Ok(Some(value)),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error),
-    }
+    Ok(looked.if_present()?.is_some())
 }
 
 /// Reads a whole message to compute its sizes and content id.

@@ -18,12 +18,6 @@ pub struct ByNode {
     pub node: u32,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct ByBound {
-    /// Upper bound in microseconds; 0 for none.
-    pub at_most_us: u64,
-}
-
 /// The durations of witness batches as a histogram. The coordination client does the counting.
 #[derive(Clone, Debug, Default)]
 struct BatchDurations(Arc<Mutex<WitnessCounters>>);
@@ -58,11 +52,7 @@ pub struct ClusterMetrics {
     snapshot_age: Gauge,
     log_lag: Family<ByNode, Gauge>,
     silence_seconds: Family<ByNode, Gauge<f64, AtomicU64>>,
-    witness_records: Gauge,
     witness_largest: Gauge,
-    witness_unknown: Gauge,
-    witness_seconds: Gauge<f64, AtomicU64>,
-    witness_latency: Family<ByBound, Gauge>,
     committed_batches: Counter,
     committed_records: Counter,
     unanswered_records: Counter,
@@ -130,16 +120,6 @@ impl ClusterMetrics {
             "Most witnesses in one batch",
             self.witness_largest.clone(),
         );
-
-        // These totals were released as gauges. Changing their type would rename their series.
-        let help = "Witnesses committed; prefer roost_witness_committed_records_total";
-        registry.register("witness_records", help, self.witness_records.clone());
-        let help = "Witnesses without an answer; prefer roost_witness_unanswered_records_total";
-        registry.register("witness_unknown", help, self.witness_unknown.clone());
-        let help = "Total duration of witness batches; prefer roost_witness_batch_duration_seconds_sum";
-        registry.register("witness_seconds", help, self.witness_seconds.clone());
-        let help = "Batches by duration, each counted once; prefer roost_witness_batch_duration_seconds";
-        registry.register("witness_batch_latency", help, self.witness_latency.clone());
     }
 
     pub fn update(&self, status: &Status, lease: bool, lease_state: LeaseState, ready: bool) {
@@ -170,14 +150,7 @@ impl ClusterMetrics {
             }
         }
 
-        self.witness_records.set(wide(counters.records));
         self.witness_largest.set(wide(counters.largest_batch));
-        self.witness_unknown.set(wide(counters.unknown));
-        self.witness_seconds.set(counters.latency_us_sum as f64 / 1e6);
-        let bounds = LATENCY_BOUNDS_US.iter().copied().chain([0]);
-        for (at_most_us, count) in bounds.zip(counters.latency) {
-            self.witness_latency.get_or_create(&ByBound { at_most_us }).set(wide(count));
-        }
 
         for (counter, total) in [
             (&self.committed_batches, counters.batches),

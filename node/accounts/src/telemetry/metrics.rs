@@ -126,8 +126,6 @@ pub struct Metrics {
     pub webhook_events: Family<[(&'static str, String); 2], Counter>,
     pub webhook_queue: Family<[(&'static str, String); 1], Gauge>,
     pub takeover_seconds: Histogram,
-    pub witness_batches: Gauge,
-    pub stale_epochs: Gauge,
     pub stale_views: Counter,
     pub durability_offline: Gauge,
     pub volume_suspended: Gauge,
@@ -203,8 +201,6 @@ impl Default for Metrics {
             webhook_events: Family::default(),
             webhook_queue: Family::default(),
             takeover_seconds: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
-            witness_batches: Gauge::default(),
-            stale_epochs: Gauge::default(),
             stale_views: Counter::default(),
             durability_offline: Gauge::default(),
             volume_suspended: Gauge::default(),
@@ -390,8 +386,6 @@ impl Metrics {
             "Time left on this node's lease",
             self.lease_remaining_seconds.clone(),
         );
-        let help = "Witness batches committed; prefer roost_witness_committed_batches_total";
-        registry.register("witness_batches", help, self.witness_batches.clone());
 
         registry.register(
             "stale_view",
@@ -402,8 +396,6 @@ impl Metrics {
         registry.register("durability_offline", help, self.durability_offline.clone());
         let help = "1 while the mail volume is unresponsive and requests that need it are refused";
         registry.register("volume_suspended", help, self.volume_suspended.clone());
-        let help = "Witnesses refused; prefer roost_witness_stale_records_total";
-        registry.register("witness_stale_epochs", help, self.stale_epochs.clone());
 
         self.register_queues(registry);
         self.register_peers(registry);

@@ -17,7 +17,7 @@ use account::Now;
 use account::owner::ops::expiry::CLOCK_TOLERANCE_US;
 use async_trait::async_trait;
 use jobs::{Job, Next, Trigger};
-use nfs_compat::Fs;
+use nfs_compat::{Fs, IfPresent as _};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -111,10 +111,8 @@ pub fn resume(fs: &dyn Fs, state_dir: &Path) {
 }
 
 fn load(fs: &dyn Fs, state_dir: &Path) -> anyhow::Result<Option<Reading>> {
-    match fs.read(&state_dir.join(FILE), FILE_BYTES_MAX) {
-        Err(error) if error.is_not_found() => Ok(None),
-        bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
-    }
+    let Some(bytes) = fs.read(&state_dir.join(FILE), FILE_BYTES_MAX).if_present()? else { return Ok(None) };
+    Ok(Some(serde_json::from_slice(&bytes)?))
 }
 
 fn save(fs: &dyn Fs, state_dir: &Path) {

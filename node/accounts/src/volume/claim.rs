@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use config::Config;
 use nfs_compat::lock::{LockError, LockMode, TreeLock};
-use nfs_compat::{DiskFs, Fs, publish, publish_new};
+use nfs_compat::{DiskFs, Fs, IfPresent as _, publish, publish_new};
 use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -145,10 +145,7 @@ fn path(root: &Path) -> PathBuf {
 /// Returns `None` for a tree that is new, or that only earlier releases have served.
 pub fn read(fs: &dyn Fs, root: &Path) -> Result<Option<Claim>> {
     let path = path(root);
-    let bytes = match fs.read(&path, BYTES_MAX) {
-        Err(error) if error.is_not_found() => return Ok(None),
-        bytes => bytes?,
-    };
+    let Some(bytes) = fs.read(&path, BYTES_MAX).if_present()? else { return Ok(None) };
 
     let corrupt =
         || format!("{} is corrupt: stop all nodes, remove it, and start them again", path.display());

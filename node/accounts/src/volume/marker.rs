@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nfs_compat::publish::is_temporary;
-use nfs_compat::{Error, ErrorKind, Fs, Result, publish, publish_new};
+use nfs_compat::{Error, ErrorKind, Fs, IfPresent as _, Result, publish, publish_new};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use store::location::claim_name;
@@ -253,10 +253,8 @@ impl VolumeList {
         }
 
         let corrupt = |_| Error::new("read", file, std::io::Error::other("it is corrupt: remove it"));
-        match read {
-            Err(error) if error.is_not_found() => Ok(None),
-            bytes => toml::from_slice(&bytes?).map(Some).map_err(corrupt),
-        }
+        let Some(bytes) = read.if_present()? else { return Ok(None) };
+        toml::from_slice(&bytes).map(Some).map_err(corrupt)
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use locking::marks::MarkRecord;
 use locking::{Locking, StartError};
-use nfs_compat::{Fs, publish};
+use nfs_compat::{Fs, IfPresent as _, publish};
 use parking_lot::Mutex;
 
 use super::claim::{EXIT_CODE, RENEW_EVERY};
@@ -26,10 +26,10 @@ fn directory(root: &Path) -> PathBuf {
 }
 
 fn read(fs: &dyn Fs, root: &Path, node: u8) -> nfs_compat::Result<Option<MarkRecord>> {
-    match fs.read(&directory(root).join(node.to_string()), BYTES_MAX) {
-        Err(error) if error.is_not_found() => Ok(None),
-        bytes => Ok(serde_json::from_slice(&bytes?).ok()),
-    }
+    let Some(bytes) = fs.read(&directory(root).join(node.to_string()), BYTES_MAX).if_present()? else {
+        return Ok(None);
+    };
+    Ok(serde_json::from_slice(&bytes).ok())
 }
 
 /// The records of all nodes that have served the tree. Blocking.

@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 
 use account::api::fencing::Volume;
 use anyhow::{Context, Result, bail};
-use nfs_compat::{Fs, publish};
+use nfs_compat::{Fs, IfPresent as _, publish};
 use nix::sys::statfs::{self, FsType, statfs};
 use serde::{Deserialize, Serialize};
 
@@ -87,10 +87,7 @@ pub struct Superblock {
 /// Reads the superblock; `None` on a tree that no node has served yet.
 pub fn read(fs: &dyn Fs, root: &Path, site: &str) -> Result<Option<Superblock>> {
     let path = store::paths::superblock(root);
-    let bytes = match fs.read(&path, BYTES_MAX) {
-        Err(error) if error.is_not_found() => return Ok(None),
-        bytes => bytes?,
-    };
+    let Some(bytes) = fs.read(&path, BYTES_MAX).if_present()? else { return Ok(None) };
     parse(&bytes, root, site).map(Some)
 }
 

@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use nfs_compat::{DirEntry, EntryKind, Error, File, Fs, Metadata, Result};
+use nfs_compat::{DirEntry, EntryKind, Error, File, Fs, IfPresent as _, Metadata, Result};
 use store::destroy::{MOVE_PREFIX, remove_staged};
 
 use crate::time;
@@ -438,10 +438,7 @@ pub fn measure(fs: &dyn Fs, directory: &Path, home: &Path) -> Result<TreeSize> {
 }
 
 pub fn unless_gone<T>(outcome: Result<T>) -> Result<Option<T>> {
-    match outcome {
-        Err(error) if error.is_not_found() => Ok(None),
-        outcome => outcome.map(Some),
-    }
+    outcome.if_present()
 }
 
 fn hash_of(file: &dyn File) -> Result<blake3::Hash> {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use rpc::release::TOO_OLD;
 use serde::Serialize;
 
-use super::cluster::status::{GetClusterStatus, OwnStatus};
-use super::routing::{AskError, NodeReply};
+use super::routing::NodeReply;
 use super::{AdminContext, AdminError, SiteOperation};
 use crate::context::report::NodeReport;
 use crate::context::verdict::{HealthFinding, HealthLevel, SiteHealth};
@@ -43,10 +43,7 @@ impl SiteOperation for CheckSite {
             let report = result.map(|()| NodeReport { name, ..NodeReport::default() });
             reports.insert(node, report.map_err(|why| why.to_string()));
         }
-        for NodeReply { node, mut result } in others {
-            if let Err(AskError::Declined(_)) = result {
-                result = report_from_status(context, node).await;
-            }
+        for NodeReply { node, result } in others {
             reports.insert(node, result.map_err(|why| why.to_string()));
         }
 
@@ -67,6 +64,10 @@ async fn compare_with_peers(running: &NodeContext) -> Vec<HealthFinding> {
     let compare = |peer: config::ReplicationSite| async move {
         let theirs = describe(&running.node_tls, &peer.name, &peer.peers).await?;
         let name = &peer.name;
+        if theirs.set_keys.is_none() && !theirs.is_caller_removed {
+            let reason = format!("site {name} is not supported as a peer: {TOO_OLD}");
+            return Some(HealthFinding::new(HealthLevel::Degraded, reason, "See docs/operate/upgrades.md."));
+        }
         if theirs.is_caller_unreachable {
             return Some(HealthFinding::new(
                 HealthLevel::Degraded,
@@ -84,12 +85,6 @@ async fn compare_with_peers(running: &NodeContext) -> Vec<HealthFinding> {
         ))
     };
     futures::future::join_all(peers.into_iter().map(compare)).await.into_iter().flatten().collect()
-}
-
-/// For a node whose release has no `roost check`.
-async fn report_from_status(context: &AdminContext, node: u8) -> Result<NodeReport, AskError> {
-    let status: OwnStatus = context.ask_node(node, &GetClusterStatus).await?;
-    Ok(NodeReport { name: status.node, failure: status.why, ..NodeReport::default() })
 }
 
 /// Updates the metric `roost_health`. A scrape does not wait for a silent node; the next one gets that result.

@@ -65,7 +65,6 @@ impl AccountOperation for RenameAccount {
         check_changeable(context, &TargetUser { name, record: user.record.clone() })?;
 
         let rename = Rename { services, old: &user.record, from: &from, to: &to };
-        running.replicator.check_rename(&rename.entry()).map_err(AdminError::try_again)?;
         super::rename_rules::check(context, &rename.entry(), &from, &to).await?;
         if self.dry_run {
             rename.check(&rename.entry()).await?;

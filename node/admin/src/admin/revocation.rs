@@ -12,8 +12,6 @@ use jobs::{Job, Next, Trigger};
 use serde::Serialize;
 use serde::de::IgnoredAny;
 
-use super::routing::{AskError, NodeReply};
-use super::sessions::KickUser;
 use super::{AdminContext, AdminError, SiteOperation};
 use crate::context::NodeContext;
 
@@ -33,12 +31,7 @@ impl SiteOperation for EndAppSessions {
         context.running.services.sessions.revoke(self.app_password);
 
         // A node that does not answer has lost its sessions' connections to the owner too.
-        for NodeReply { node, result } in context.ask_other_nodes::<IgnoredAny>(self).await {
-            // Release 0.3.0 does not know which session has used which password.
-            if let Err(AskError::Declined(_)) = result {
-                let _ = context.ask_node::<IgnoredAny>(node, &KickUser { user: self.user.clone() }).await;
-            }
-        }
+        context.ask_other_nodes::<IgnoredAny>(self).await;
         Ok(())
     }
 }

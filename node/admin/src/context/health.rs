@@ -171,8 +171,6 @@ impl NodeContext {
         let commit_s = status.counters.latency_us_last as f64 / 1e6;
         metrics.raft_commit_seconds.set(commit_s);
         metrics.lease_remaining_seconds.set(status.lease_remaining.as_secs_f64());
-        metrics.witness_batches.set(wide(status.counters.batches));
-        metrics.stale_epochs.set(wide(status.counters.stale_epoch));
 
         metrics.catalog_bytes.set(wide(self.services.directory.catalog.read().heap_bytes() as u64));
         metrics.accounts_owned.set(wide(self.services.registry.open_count() as u64));

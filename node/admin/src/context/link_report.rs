@@ -12,7 +12,7 @@ use crate::services::lifecycle::leftovers::MisplacedAccounts;
 const FIX_LISTING: &str =
     "Check iterate_query, or iterate_filter, iterate_attrs and the directory's size limit.";
 const RETRIED: &str = "Remove the cause. It is tried again every few seconds.";
-const FREE_TRANSFER: &str = "See the log of the target account's node. Upgrade it if it runs release 0.2.0.";
+const FREE_TRANSFER: &str = "See the log of the target account's node.";
 const RELOCATE: &str = "Run `roost account relocate -A`. Until then, remove no directory of a former name.";
 const CLEAR_ASIDE: &str = "Recover the mail that you need, then remove the directory.";
 

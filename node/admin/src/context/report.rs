@@ -81,7 +81,7 @@ pub struct NodeReport {
     pub failure: Option<String>,
     /// Set if the node did not answer. The fields below are empty then.
     pub down_since: Option<i64>,
-    /// True if test writes have shown that the node can store mail. Earlier releases do not report this.
+    /// True if test writes have shown that the node can store mail.
     pub can_store: bool,
     /// The problems that the node can judge by itself.
     pub findings: Vec<HealthFinding>,

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rpc::validity::Validity;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -144,9 +143,7 @@ pub fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, CertificateInUse<'_>
     let mut all = Vec::new();
     for (host, expiries, deadlines) in hosts {
         for (name, expiry) in expiries {
-            // Release 0.3.0 reports no deadline.
-            let renewal_deadline =
-                deadlines.get(name).copied().unwrap_or(Validity::until(*expiry).renewal_deadline());
+            let renewal_deadline = deadlines.get(name).copied().unwrap_or(*expiry);
             all.push((name.as_str(), CertificateInUse { renewal_deadline, expiry: *expiry, host }));
         }
     }
@@ -314,7 +311,7 @@ fn find_missing_evidence(nodes: &[NodeReport], add: &mut impl FnMut(HealthLevel,
             add(
                 HealthLevel::Unknown,
                 format!("node {name} has not shown yet that it can store mail"),
-                "Check again shortly. If the node runs an earlier release, finish the upgrade.",
+                "Check again shortly.",
             );
             continue;
         }

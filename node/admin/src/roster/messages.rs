@@ -109,8 +109,9 @@ pub struct Description {
     pub sites: Vec<PeerSite>,
     /// For a peer site: a digest of each setting that must agree.
     pub settings: BTreeMap<String, String>,
-    /// For a peer site: the names of the keys that are set here.
-    pub set_keys: BTreeSet<String>,
+    /// For a peer site: the names of the keys that are set here. Releases before 0.5.0 lack the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set_keys: Option<BTreeSet<String>>,
     /// For a peer site: a copy of this site's [rules for its peers](crate::settings::peer_rules).
     pub rules: String,
     /// For a peer site: the answering node has no link to it.

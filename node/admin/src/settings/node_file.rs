@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use config::{Config, ConfigError, Key};
+use config::{Config, ConfigError};
 use nfs_compat::{DiskFs, Fs};
 use site_claim::seal::{self, Seal};
 use toml::Table;
@@ -44,12 +44,7 @@ impl NodeFile {
             return Err(vec![format!("{} has more than {} MiB", path.display(), BYTES_MAX >> 20)]);
         }
 
-        let text = String::from_utf8(bytes).map_err(|error| {
-            let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
-            let line = 1 + valid.filter(|byte| **byte == b'\n').count();
-            vec![format!("{}:{line}: this line is not UTF-8; save the file as UTF-8", path.display())]
-        })?;
-        Self::parse(path, text)
+        Self::parse(path, encoding_rs::UTF_8.decode(&bytes).0.into_owned())
     }
 
     pub fn parse(path: &Path, text: String) -> Result<Self, Vec<String>> {
@@ -59,8 +54,7 @@ impl NodeFile {
             with_positions(&config::load(&text, path).err().filter(|_| is_whole).unwrap_or(errors))
         })?;
 
-        let table = text.trim_start_matches('\u{feff}').parse();
-        let table = table.map_err(|_| vec![format!("{} is not valid TOML", path.display())])?;
+        let table = text.parse().map_err(|_| vec![format!("{} is not valid TOML", path.display())])?;
         Ok(Self { path: path.to_owned(), text, table, own })
     }
 
@@ -71,12 +65,6 @@ impl NodeFile {
     /// The keys in the file that are not a node's own.
     pub fn site_keys(&self) -> Leaves {
         keys::leaves(&self.table).into_iter().filter(|(key, _)| !keys::is_own(key)).collect()
-    }
-
-    /// A warning for each key in the file that the node's role ignores.
-    pub fn ignored_keys(&self) -> Vec<String> {
-        let names = keys::leaves(&self.table).into_keys();
-        names.filter_map(|name| Key::named(&name).warning_on(self.own.node.role)).collect()
     }
 
     /// The notes on new defaults, until this release has served the node. `config` is the node's.

@@ -97,10 +97,9 @@ pub struct NodeOffer {
     pub version: u64,
     /// The owner of each bucket in hexadecimal, or 0 for none. Empty unless it was requested.
     pub owners: String,
-    /// Whether the node knows [`EdgeRequest::Sessions`].
+    /// Both are always true. An edge of release 0.5.0 needs them for [`EdgeRequest::Sessions`] and [`INPUT_ENDED`].
     #[serde(default)]
     pub reuses_connections: bool,
-    /// Whether the node knows [`INPUT_ENDED`].
     #[serde(default)]
     pub knows_input_ended: bool,
     #[serde(default)]

@@ -315,21 +315,20 @@ impl ProxyServer {
 
         let spooled = Arc::new(self.message(edge, &envelope.message)?);
         tracing::debug!(%edge, session = envelope.session, recipients = recipients.len(), octets = spooled.size, "message received from another node");
-        let sender: Option<Arc<str>> = envelope.sender.map(Into::into);
+        let sender: Arc<str> = envelope.sender.into();
         let message_id: Arc<str> = envelope.message_id.into();
 
         let urgency = urgency_of(recipients.len());
         let stored = stream::iter(recipients).map(|(recipient, found)| {
             let spooled = Arc::clone(&spooled);
             let message_id = Arc::clone(&message_id);
-            // A front end on the previous release does not send the envelope sender.
-            let envelope = sender.clone().map(|sender| session::Envelope {
-                sender,
+            let envelope = session::Envelope {
+                sender: Arc::clone(&sender),
                 recipient: recipient.address.as_str().into(),
                 message_id,
                 ignores_detail: recipient.ignores_detail,
                 original_recipient: recipient.original_address.as_deref().map(Arc::from),
-            });
+            };
             async move {
                 match found {
                     Ok(record) => self.store(&record, &recipient, spooled, envelope).await,
@@ -381,7 +380,7 @@ impl ProxyServer {
         record: &UserRecord,
         recipient: &Recipient,
         body: Arc<Spooled>,
-        envelope: Option<session::Envelope>,
+        envelope: session::Envelope,
     ) -> Outcome {
         let mailbox = match MailboxName::new(&recipient.mailbox) {
             Ok(mailbox) => mailbox,
@@ -395,7 +394,7 @@ impl ProxyServer {
             ignores_quota: recipient.ignores_quota,
         };
 
-        match Deliverer::new(&self.front.services).store(record, append, envelope.as_ref()).await {
+        match Deliverer::new(&self.front.services).store(record, append, Some(&envelope)).await {
             Ok(()) => Outcome::Stored,
             Err(DeliveryError::Reply(reply) | DeliveryError::Failed(reply, _)) => refused_outcome(&reply),
             Err(DeliveryError::Refused(Refused::Unknown)) => Outcome::Unknown,

@@ -46,7 +46,7 @@ pub fn acceptor(
     let versions: &[&rustls::SupportedProtocolVersion] =
         if options.tls_1_2 { &[&version::TLS13, &version::TLS12] } else { &[&version::TLS13] };
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = tls_trust::provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)?
         .with_no_client_auth()

@@ -150,10 +150,12 @@ impl DsyncCommand {
 
 fn first_line(file: &std::path::Path, what: &str) -> Result<String, AdminError> {
     let bytes = DiskFs::new().read(file, PASSWORD_BYTES_MAX)?;
-    let text = String::from_utf8(bytes);
-    let text =
-        text.map_err(|_| AdminError::new(ErrorKind::Data, format!("{} is not UTF-8", file.display())))?;
-    let line = text.trim_start_matches('\u{feff}').lines().next().filter(|line| !line.is_empty());
+    let (text, _, is_lossy) = encoding_rs::UTF_8.decode(&bytes);
+    if is_lossy {
+        return Err(AdminError::new(ErrorKind::Data, format!("{} is not UTF-8", file.display())));
+    }
+
+    let line = text.lines().next().filter(|line| !line.is_empty());
     line.map(str::to_owned)
         .ok_or_else(|| AdminError::new(ErrorKind::Data, format!("{} has no {what}", file.display())))
 }

@@ -104,14 +104,14 @@ pub(crate) fn run(args: &JoinArgs, globals: &Globals) -> Result<Exit, AdminError
 }
 
 fn read_token(argument: &str) -> Result<Token, AdminError> {
-    let mut text = argument.to_owned();
+    let mut bytes = argument.as_bytes().to_vec();
     if argument == "-" {
-        text.clear();
-        std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text)?;
+        bytes.clear();
+        std::io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut bytes)?;
     }
 
     // A mail program or a terminal may have wrapped it.
-    let text: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
+    let text: String = encoding_rs::UTF_8.decode(&bytes).0.split_whitespace().collect();
     Token::parse(&text).ok_or_else(|| {
         AdminError::new(ErrorKind::NotPermitted, "this is not a whole token of `roost invite`; copy it again")
     })

@@ -24,12 +24,6 @@ fn change_accounts(sites: &[&Node]) {
     }
 }
 
-fn remove_notes(node: &Node) {
-    for directory in ["renamed", "deleted"] {
-        fs::remove_dir_all(node.path("mail/.roost").join(directory)).unwrap();
-    }
-}
-
 fn assert_whole(node: &Node) {
     let subjects = ["lovelace", "ada", "grace", "left"].map(|user| node.inbox_subjects(&at(user)));
     assert_eq!(subjects, [["first"], ["second"], ["second"], ["first"]]);
@@ -41,7 +35,6 @@ fn a_damaged_catalog_is_rebuilt_from_the_homes() {
     change_accounts(&[&node]);
     node.stop();
 
-    remove_notes(&node);
     for file in fs::read_dir(node.path("mail/.roost/catalog")).unwrap() {
         fs::write(file.unwrap().path(), "garbage").unwrap();
     }
@@ -59,11 +52,38 @@ fn a_site_that_has_lost_its_catalog_does_not_repeat_a_deletion() {
     change_accounts(&[&a, &b]);
     a.stop();
 
-    remove_notes(&a);
     fs::remove_dir_all(a.path("mail/.roost/catalog")).unwrap();
     a.start_again();
     eventually("both sites have everything", || a.roost(&["check"]).stdout.starts_with("OK").then_some(()));
     assert_whole(&a);
     assert_whole(&b);
     assert!(!a.log().contains("account deleted"));
+}
+
+#[test]
+fn a_rename_note_of_release_0_2_0_is_imported_once_and_undoes_no_later_rename() {
+    let mut node = Node::start();
+    set_users(&node, "ada lovelace king");
+    deliver(&node, "ada", "first");
+    node.stop();
+
+    let notes = [("one", "lovelace", "ada"), ("two", "ada", "ada~1700000000000000")];
+    let leave_notes = |node: &Node| {
+        for (file, user, key) in notes {
+            node.write(&format!("mail/.roost/renamed/{file}"), &format!("{}\n{}\n", at(user), at(key)));
+        }
+    };
+    leave_notes(&node);
+    node.start_again();
+    assert_eq!(node.inbox_subjects(&at("lovelace")), ["first"]);
+    assert!(!node.path("mail/.roost/renamed").exists());
+
+    rename(&node, "lovelace", "king");
+    assert!(!node.path("mail/.roost/renamed").exists());
+
+    // As after a crash before the notes were removed.
+    node.stop();
+    leave_notes(&node);
+    node.start_again();
+    assert_eq!(["king", "lovelace", "ada"].map(|user| node.inbox_count(&at(user))), [1, 0, 0]);
 }

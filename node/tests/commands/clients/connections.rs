@@ -35,8 +35,7 @@ fn certificate(node: &Node, stem: &str, name: &str, mode: u32) -> CertificateDer
 fn presents(address: SocketAddr, name: &'static str, expected: &CertificateDer<'static>) -> bool {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(expected.clone()).unwrap();
-    let config =
-        rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = rustls::ClientConfig::builder_with_provider(tls_trust::provider());
     let config = config
         .with_safe_default_protocol_versions()
         .unwrap()

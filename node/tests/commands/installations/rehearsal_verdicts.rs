@@ -35,7 +35,9 @@ fn with_login_service(asked: Arc<Mutex<Vec<String>>>) -> Option<Installation> {
     site.node.write("a-1.pem", &issued.cert.pem());
     site.node.write("a-1.key", &issued.signing_key.serialize_pem());
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
-    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls =
+        tls_trust::with_default_versions(rustls::ServerConfig::builder_with_provider(tls_trust::provider()))
+            .with_no_client_auth();
     let tls = Arc::new(tls.with_single_cert(vec![issued.cert.der().clone()], key.into()).unwrap());
 
     std::thread::spawn(move || {

@@ -35,7 +35,10 @@ impl PushService {
         let certified =
             rcgen::generate_simple_self_signed(["127.0.0.1".to_owned(), "localhost".to_owned()]).unwrap();
         let key = certified.signing_key.serialize_der().try_into().unwrap();
-        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let tls = tls_trust::with_default_versions(rustls::ServerConfig::builder_with_provider(
+            tls_trust::provider(),
+        ))
+        .with_no_client_auth();
         let tls = Arc::new(tls.with_single_cert(vec![certified.cert.der().clone()], key).unwrap());
 
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

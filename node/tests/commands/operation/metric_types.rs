@@ -19,20 +19,21 @@ fn witness_totals_are_counters_and_their_durations_a_histogram() {
     let nodes = Nodes::start(1);
     nodes.save(1, &user(0), "Subject: x\r\n\r\nx\r\n");
     let page = eventually("a batch is committed", || {
-        (1..=3).map(|id| nodes.http_get(id, "/metrics")).find(|page| value(page, "witness_batches") > 0.0)
+        (1..=3)
+            .map(|id| nodes.http_get(id, "/metrics"))
+            .find(|page| value(page, "witness_committed_batches_total") > 0.0)
     });
-    for (counter, gauge) in [
-        ("witness_committed_batches", "witness_batches"),
-        ("witness_committed_records", "witness_records"),
-        ("witness_unanswered_records", "witness_unknown"),
-        ("witness_stale_records", "witness_stale_epochs"),
+    for counter in [
+        "witness_committed_batches",
+        "witness_committed_records",
+        "witness_unanswered_records",
+        "witness_stale_records",
     ] {
         assert!(page.contains(&format!("# TYPE roost_{counter} counter\n")), "{counter} in {page}");
-        assert_eq!(value(&page, &format!("{counter}_total")), value(&page, gauge));
     }
     assert!(page.contains("# TYPE roost_witness_batch_duration_seconds histogram\n"), "{page}");
     let duration = |part: &str| value(&page, &format!("witness_batch_duration_seconds_{part}"));
-    assert_eq!(duration("sum"), value(&page, "witness_seconds"));
+    assert!(duration("sum") > 0.0 && value(&page, "witness_committed_records_total") > 0.0);
     assert_eq!(duration("count"), duration("bucket{le=\"+Inf\"}"));
     assert!(duration("bucket{le=\"0.001\"}") <= duration("bucket{le=\"1.0\"}"));
 }

@@ -88,7 +88,9 @@ fn inject_state(state: &AccountState, pki: &Path, address_of_b: String) {
     let tls = NodeTls::new(PeerIdentity { site: "a".into(), node: 1 }, pems).unwrap();
     let tls = tls.trusting("b", &ca).unwrap();
     let octets = encode_state(state).unwrap();
-    let opening = StreamOpening { user: ADA.to_owned(), slot: 0, ..StreamOpening::default() };
+    let record = catalog::AccountRecord::new(model::user::UserName::parse(ADA, None).unwrap());
+    let record = catalog::coding::encode(&record).unwrap().into();
+    let opening = StreamOpening { user: ADA.to_owned(), slot: 0, record, ..StreamOpening::default() };
     let send = async || {
         let channel = rpc::peer::site_channel(tls.clone(), "b", vec![address_of_b.clone()]);
         let mut call = ReplicationCall::open(channel, &opening).await.ok()?;

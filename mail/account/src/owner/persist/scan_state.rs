@@ -8,8 +8,8 @@
 //! - A stale owner's file is harmless, because later changes alter the journal or the directory times. So the file is
 //!   overwritten in place, and never synced.
 //!
-//! Layout: a block with the [`ScanState`], and for a dbox another with the [`SavedPurge`], which release 0.3.0 does not
-//! read. A block has the payload's length (4 bytes, little-endian) and hash (8), then the payload in bincode.
+//! Layout: a block with the [`ScanState`], and for a dbox another with the [`SavedPurge`].
+//! A block has the payload's length (4 bytes, little-endian) and hash (8), then the payload in bincode.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

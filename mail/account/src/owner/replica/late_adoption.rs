@@ -1,6 +1,6 @@
 //! Keeps a peer's adoption from undoing what users did after this site's, and the reverse (R-ID6).
 //!
-//! The repairs are ordinary operations, so a site that runs an earlier release follows them. They are committed with
+//! The repairs are ordinary operations, so the other sites follow them. They are committed with
 //! the changes that need them.
 
 use model::state::RepeatedAdoption;

@@ -1,6 +1,6 @@
 //! What a site knows about its kept mail beyond the replicated state ([`crate::owner::replica::kept_mail`]).
 //!
-//! Only checkpoints store these notes, and release 0.2.0 drops them. That loses no mail: a body is requested again,
+//! Only checkpoints store these notes, and those of release 0.2.0 lack them. That loses no mail: a body is requested again,
 //! or a substitute UID is taken for the real one.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! What a site remembers about past removals beyond the replicated state: when mass removals happened
 //! ([`crate::owner::ops::mass_removal`]), and how far back an undo is complete.
 //!
-//! Checkpoints store these notes, and replay adds the later ones. Release 0.2.0 drops them, and so releases the mail.
+//! Checkpoints store these notes, and replay adds the later ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

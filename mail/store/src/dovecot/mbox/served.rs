@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use model::{ContentId, MailboxName};
-use nfs_compat::{EntryKind, File, Fs, Metadata, Result};
+use nfs_compat::{EntryKind, File, Fs, IfPresent as _, Metadata, Result};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -243,10 +243,7 @@ impl MboxFile {
         fs: &dyn Fs,
         cursor: &MboxCursor,
     ) -> Result<Option<Vec<MboxFingerprint>>> {
-        let file = match fs.open(&self.path) {
-            Err(error) if error.is_not_found() => return Ok(None),
-            file => file?,
-        };
+        let Some(file) = fs.open(&self.path).if_present()? else { return Ok(None) };
         let entries = file::scan_messages(&*file, 0)?.unwrap_or_default();
         if tail(&*file, cursor.offset)? != cursor.tail {
             return Ok(None);

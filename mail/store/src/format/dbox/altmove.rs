@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use model::ContentId;
-use nfs_compat::{Error, File, Fs, Result, publish, publish_new};
+use nfs_compat::{Error, File, Fs, IfPresent as _, Result, publish, publish_new};
 
 use super::tiers::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier, StorageTiers};
 use super::writer::temporary_name;
@@ -343,10 +343,7 @@ pub fn record_alternative(fs: &dyn Fs, root: &Path, directory: &Path) -> Result<
 
 /// The marker that pairs a store with its directory on the alternative volume.
 pub fn marker(fs: &dyn Fs, directory: &Path) -> Result<Option<Vec<u8>>> {
-    match fs.read(&directory.join(MARK), NOTE_BYTES_MAX) {
-        Err(error) if error.is_not_found() => Ok(None),
-        marker => marker.map(Some),
-    }
+    fs.read(&directory.join(MARK), NOTE_BYTES_MAX).if_present()
 }
 
 /// What an alternative volume shows.
@@ -374,7 +371,7 @@ fn was_used(fs: &dyn Fs, root: &Path, alternative: &Path) -> Result<bool> {
 }
 
 fn read_fresh(fs: &dyn Fs, path: &Path) -> Result<Option<Vec<u8>>> {
-    crate::format::optional(fs.revalidate(path).and_then(|()| fs.read(path, NOTE_BYTES_MAX)))
+    fs.revalidate(path).and_then(|()| fs.read(path, NOTE_BYTES_MAX)).if_present()
 }
 
 /// Checks that `alternative` is the mounted alternative volume for `root`, as opposed to its empty mount

@@ -22,7 +22,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nfs_compat::{Error, File, Fs, Result};
+use nfs_compat::{Error, File, Fs, IfPresent as _, Result};
 use parking_lot::Mutex;
 
 use super::STORAGE;
@@ -135,10 +135,7 @@ impl StorageTiers {
     pub(super) fn alternative(&self) -> Result<Option<PathBuf>> {
         let note = self.root.join(ALTERNATIVE_FILE);
         self.fs.revalidate(&note)?;
-        let line = match self.fs.read(&note, NOTE_BYTES_MAX) {
-            Err(error) if error.is_not_found() => return Ok(None),
-            line => line?,
-        };
+        let Some(line) = self.fs.read(&note, NOTE_BYTES_MAX).if_present()? else { return Ok(None) };
         let named = Path::new(OsStr::from_bytes(line.trim_ascii_end()));
         if named.is_absolute() { Ok(Some(named.to_owned())) } else { Err(self.unreachable_error(named)) }
     }

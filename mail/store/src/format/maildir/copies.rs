@@ -11,11 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::{ContentId, MailboxId, MailboxName};
-use nfs_compat::Result;
+use nfs_compat::{IfPresent as _, Result};
 
 use super::filename::{self, FileName, ParsedFileName};
 use super::{Maildir, layout};
-use crate::format::optional;
 
 const MESSAGE_PARTS: [&str; 2] = ["new", "cur"];
 /// How far apart the two times of a file that Roost has written itself can be.
@@ -30,7 +29,7 @@ impl Maildir {
         let directory = self.found_directory(name)?;
         let mut bases = HashSet::new();
         for part in MESSAGE_PARTS {
-            for entry in optional(layout::files(&*self.fs, &directory.join(part)))?.unwrap_or_default() {
+            for entry in layout::files(&*self.fs, &directory.join(part)).if_present()?.unwrap_or_default() {
                 if let ParsedFileName::Message(file) = filename::read(&entry.name) {
                     bases.insert(file.base.into());
                 }
@@ -42,7 +41,7 @@ impl Maildir {
     /// Whether both names lead to the same files, through a symbolic link.
     pub fn is_alias(&self, one: &MailboxName, other: &MailboxName) -> Result<bool> {
         let inode = |name| -> Result<_> {
-            let found = optional(self.fs.metadata(&self.found_directory(name)?.join("cur")))?;
+            let found = self.fs.metadata(&self.found_directory(name)?.join("cur")).if_present()?;
             Ok(found.map(|found| found.inode))
         };
         Ok(inode(one)? == inode(other)?)
@@ -80,7 +79,7 @@ impl Maildir {
     }
 
     fn rename_messages(&self, directory: &Path, now_unix_us: u64) -> Result<()> {
-        let Some(entries) = optional(layout::files(&*self.fs, directory))? else { return Ok(()) };
+        let Some(entries) = layout::files(&*self.fs, directory).if_present()? else { return Ok(()) };
         let salt = ContentId::of(format!("{now_unix_us} {}", directory.display()).as_bytes()).to_string();
         let mut names: Vec<_> = entries.into_iter().map(|entry| entry.name).collect();
         names.sort();

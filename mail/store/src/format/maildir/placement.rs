@@ -6,12 +6,12 @@
 use std::time::SystemTime;
 
 use model::MailboxId;
-use nfs_compat::Result;
+use nfs_compat::{IfPresent as _, Result};
 use parking_lot::Mutex;
 
 use super::mailbox::Mailbox;
 use super::{Maildir, filename};
-use crate::format::{Flags, found, optional};
+use crate::format::{Flags, found};
 
 impl Maildir {
     /// Implements [`BodyStore::place`](crate::format::BodyStore::place). Locks one mailbox at a time.
@@ -39,7 +39,7 @@ impl Maildir {
         let mut unchecked = Vec::new();
         for from in from.iter().filter(|from| !is_there && **from != mailbox) {
             // The source mailbox may have been deleted, in which case its directory is in the hold.
-            let Some(source) = optional(self.mailbox(*from))? else { continue };
+            let Some(source) = self.mailbox(*from).if_present()? else { continue };
             if !self.is_expected_in(&mut source.lock(), base)? {
                 unchecked.push(source);
             } else if self.move_between(&source, &target, base, flags, now)? {
@@ -78,7 +78,9 @@ impl Maildir {
         flags: Flags<'_>,
         now: SystemTime,
     ) -> Result<bool> {
-        let Some((path, suffix)) = optional(self.locate(&mut source.lock(), base))? else { return Ok(false) };
+        let Some((path, suffix)) = self.locate(&mut source.lock(), base).if_present()? else {
+            return Ok(false);
+        };
         source.lock().begin_change(&*self.fs, &[&path], now);
         self.rename_into_place(&mut target.lock(), base, (&path, &suffix), flags, now)?;
         source.lock().files.remove(base);
@@ -100,7 +102,7 @@ impl Maildir {
                 return Ok(true);
             }
         }
-        let Some((path, suffix)) = optional(self.locate(mailbox, base))? else { return Ok(false) };
+        let Some((path, suffix)) = self.locate(mailbox, base).if_present()? else { return Ok(false) };
         self.rename_into_place(mailbox, base, (&path, &suffix), flags, now)?;
         Ok(true)
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nfs_compat::{Fs, Result};
+use nfs_compat::{Fs, IfPresent as _, Result};
 
 use super::filename;
 use super::mailbox::{FileNameProblem, Mailbox, MaildirEntry};
@@ -96,11 +96,7 @@ fn resolve_duplicate(
 }
 
 fn inode_of(fs: &dyn Fs, path: &Path) -> Result<Option<u64>> {
-    match fs.metadata(path) {
-        Ok(metadata) => Ok(Some(metadata.inode)),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error),
-    }
+    Ok(fs.metadata(path).if_present()?.map(|metadata| metadata.inode))
 }
 
 /// Generates a base that is not in Roost's format, so the file is treated as an external delivery.

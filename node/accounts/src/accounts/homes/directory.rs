@@ -53,15 +53,18 @@ pub struct AccountDirectory {
     pub(super) claims: PathBuf,
     /// See [`Self::unused_copies`].
     pub(super) unused_copies: Mutex<BTreeMap<UserName, PathBuf>>,
-    old_notes: Mutex<OldNotes>,
+    old_notes: OldNotes,
 }
 
 impl AccountDirectory {
     /// Loads the catalog from the mail volume. Blocking.
     pub fn open(config: &Config, fs: Arc<dyn Fs>, volumes: Arc<SiteVolumes>) -> nfs_compat::Result<Self> {
         let root = &config.mail.root;
-        let directory = Self {
-            catalog: Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?,
+        let catalog = Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?;
+        let old_notes = OldNotes::import(Arc::clone(&fs), root, &catalog)?;
+
+        Ok(Self {
+            catalog,
             shares: ShareIndex::open(Arc::clone(&fs), root)?,
             loads: HomeLoads::default(),
             alternative: config.mail.alternative_volume().cloned(),
@@ -73,42 +76,27 @@ impl AccountDirectory {
             real_root: std::fs::canonicalize(root).unwrap_or_else(|_| root.clone()),
             claims: store::paths::claims(root),
             unused_copies: Mutex::default(),
-            old_notes: Mutex::new(OldNotes::new(Arc::clone(&fs), root)),
+            old_notes,
             fs,
-        };
-        directory.refresh()?;
-        Ok(directory)
+        })
     }
 
     /// Reads the changes of the other nodes. Blocking.
     pub fn refresh(&self) -> nfs_compat::Result<()> {
-        self.catalog.refresh()?;
-
-        let mut notes = self.old_notes.lock();
-        notes.import(&self.catalog)?;
-        match notes.copy_renames(&self.catalog) {
-            Err(error) if error.is_unwritable() => Ok(()),
-            copied => copied,
-        }
+        self.catalog.refresh()
     }
 
     /// Adds everything that this site knows of the account. Blocking.
     pub fn complete(&self, mut entry: Entry) -> nfs_compat::Result<Entry> {
         entry.merge(self.catalog.read().entry(&entry.record.key));
-        self.old_notes.lock().add_deletion(&mut entry)?;
+        self.old_notes.add_deletion(&mut entry)?;
         Ok(entry)
     }
 
     /// Durably merges entries into the catalog. Blocking.
     pub fn commit(&self, entries: Vec<Entry>) -> nfs_compat::Result<()> {
         let entries = entries.into_iter().map(|entry| self.complete(entry)).collect::<Result<Vec<_>, _>>()?;
-        self.catalog.write(entries.iter().cloned())?;
-
-        let mut notes = self.old_notes.lock();
-        for entry in &entries {
-            notes.copy_deletion(entry)?;
-        }
-        notes.copy_renames(&self.catalog)
+        self.catalog.write(entries)
     }
 
     /// Merges an entry that is durable elsewhere, even if the volume cannot be written. Returns the result. Blocking.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use account::inspect::offline::OfflineAccount;
 use auth::UserName;
 use catalog::AccountRecord;
-use nfs_compat::{File, Fs, Result};
+use nfs_compat::{File, Fs, IfPresent as _, Result};
 use serde::{Deserialize, Serialize};
 use store::bucket::{Bucket, Upload};
 use store::dovecot::Guids;
@@ -43,10 +43,7 @@ impl Remains {
     }
 
     pub(super) fn description(&self, fs: &dyn Fs) -> Result<Option<KeptAccount>> {
-        match self.read(fs, DESCRIPTION) {
-            Err(error) if error.is_not_found() => Ok(None),
-            kept => kept.map(Some),
-        }
+        self.read(fs, DESCRIPTION).if_present()
     }
 }
 

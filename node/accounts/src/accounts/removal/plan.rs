@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use backup::AccountKey;
 use catalog::coding;
 use model::AccountId;
-use nfs_compat::{Error, ErrorKind, Fs, Result, publish};
+use nfs_compat::{Error, ErrorKind, Fs, IfPresent as _, Result, publish};
 use serde::{Deserialize, Serialize};
 use store::body::Body;
 
@@ -92,10 +92,8 @@ impl Removal<'_> {
         let path = self.workspace().join(PLAN);
         self.site_fs().revalidate(&self.workspace())?;
         self.site_fs().revalidate(&path)?;
-        match self.site_fs().read(&path, u64::MAX) {
-            Err(error) if error.is_not_found() => Ok(None),
-            bytes => Ok(coding::decode(&bytes?).ok()),
-        }
+        let Some(bytes) = self.site_fs().read(&path, u64::MAX).if_present()? else { return Ok(None) };
+        Ok(coding::decode(&bytes).ok())
     }
 
     pub(super) fn survey(&self, found: Found) -> std::result::Result<RemovalPlan, AccountError> {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use auth::UserName;
 use catalog::{AccountRecord, AccountRef, DeletionCause, Generation, Table, coding};
 use model::{AccountId, ContentId, EntryId, Flag, MailboxName, SiteId};
-use nfs_compat::remove_auxiliary_tree;
 use nfs_compat::{Error, Fs, Result, publish};
+use nfs_compat::{IfPresent as _, remove_auxiliary_tree};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -142,10 +142,7 @@ impl Transfer {
 
     /// Returns `None` if the transfer has been finished.
     pub fn target(&self, fs: &dyn Fs) -> Result<Option<TransferTarget>> {
-        match self.read(fs, TARGET) {
-            Err(error) if error.is_not_found() => Ok(None),
-            target => target.map(Some),
-        }
+        self.read(fs, TARGET).if_present()
     }
 
     pub fn messages(&self, fs: &dyn Fs) -> Result<Vec<QueuedMessage>> {

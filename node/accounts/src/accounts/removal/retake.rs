@@ -15,7 +15,7 @@ use account::inspect::offline::OfflineAccount;
 use account::inspect::other_server::{Comparison, OwnMessage};
 use catalog::{AccountRef, Entry, with_suffix};
 use model::{ContentId, Dot, EntryId, Flag, MailboxName};
-use nfs_compat::{Error, Result};
+use nfs_compat::{Error, IfPresent as _, Result};
 use replication::AUDIT;
 use store::format::maildir::ID_FILE;
 use store::paths::Home;
@@ -26,7 +26,6 @@ use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::files::{FORMER_DIR, ROOST_DIRS, names};
 use crate::accounts::homes::other_server::evidence::{DovecotsUse, Evidence};
-use crate::accounts::homes::other_server::handover::if_present;
 use crate::accounts::homes::other_server::place::{DovecotStore, holds};
 use crate::time;
 
@@ -99,7 +98,7 @@ impl Account {
         }
 
         self.queue_own(transfer, &queued, &ours, entry.record.current())?;
-        if_present(nfs_compat::remove_auxiliary_tree(&*self.shared.fs, &workspace))?;
+        nfs_compat::remove_auxiliary_tree(&*self.shared.fs, &workspace).if_present()?;
         self.commit_as_applied(entry)?;
         self.forget_witness(epoch)?;
 
@@ -204,7 +203,7 @@ impl Account {
             let is_users = *name == "objects" && self.shared.storage.bucket.is_none();
             if !is_users
                 && !holds(fs, &path, root)
-                && if_present(fs.rename(&path, &aside.join(name)))?.is_some()
+                && fs.rename(&path, &aside.join(name)).if_present()?.is_some()
             {
                 fs.sync_dir(&aside)?;
                 fs.sync_dir(self.home())?;

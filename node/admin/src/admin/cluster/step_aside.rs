@@ -15,8 +15,6 @@ use async_trait::async_trait;
 use jobs::{Job, Next, Trigger};
 use serde::Serialize;
 
-use crate::admin::cluster::status::{GetClusterStatus, OwnStatus};
-use crate::admin::routing::{AskError, NodeReply};
 use crate::admin::{AdminContext, AdminError, SiteOperation};
 use crate::context::NodeContext;
 use crate::context::fitness::comparison::{Fitness, Unfitness};
@@ -79,21 +77,8 @@ impl StepAsideWhileUnfit {
             tokio::join!(running.test_fitness(&operation.test), self.context.ask_other_nodes(&operation));
         self.troubled = own.troubled();
 
-        let mut others = Vec::new();
-        for NodeReply { node, result } in replies {
-            match result {
-                Ok(theirs) => others.push(theirs),
-                Err(AskError::Declined(_)) => others.extend(self.fitness_from_status(node, &own).await),
-                Err(AskError::Failed(_)) => {}
-            }
-        }
+        let others: Vec<Fitness> = replies.into_iter().filter_map(|reply| reply.result.ok()).collect();
         Comparison::of(&own, &others)
-    }
-
-    /// For a node of release 0.4.0, which says only whether it is ready.
-    async fn fitness_from_status(&self, node: u8, own: &Fitness) -> Option<Fitness> {
-        let status: OwnStatus = self.context.ask_node(node, &GetClusterStatus).await.ok()?;
-        status.ready.then(|| Fitness::assumed_for(own))
     }
 
     async fn give_up_buckets(&mut self) {

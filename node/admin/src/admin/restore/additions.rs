@@ -65,7 +65,11 @@ impl AccountRestore<'_> {
 
         self.skip_lost_uids(&state).await?;
         for missing in &mailboxes {
-            let added = self.add_mail(missing, &state).await;
+            let added = match self.add_mail(missing, missing.local, &state).await {
+                // The user has deleted the mailbox meanwhile.
+                Err(error) if error.kind == ErrorKind::NotFound => self.add_mail(missing, None, &state).await,
+                added => added,
+            };
             self.note_refusal(missing.name.as_str(), added)?;
         }
         for script in &scripts {
@@ -115,8 +119,14 @@ impl AccountRestore<'_> {
         Ok(())
     }
 
-    async fn add_mail(&mut self, missing: &MissingMail, state: &AccountState) -> Result<(), AdminError> {
-        let mailbox = match missing.local {
+    /// Creates the mailbox unless `local` names it.
+    async fn add_mail(
+        &mut self,
+        missing: &MissingMail,
+        local: Option<MailboxId>,
+        state: &AccountState,
+    ) -> Result<(), AdminError> {
+        let mailbox = match local {
             Some(mailbox) => mailbox,
             None => self.create(missing).await?,
         };

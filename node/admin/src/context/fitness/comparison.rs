@@ -47,12 +47,6 @@ pub struct Unfitness {
 }
 
 impl Fitness {
-    /// A node for which all that `own` has tested is taken to work, at an unknown speed.
-    pub(crate) fn assumed_for(own: &Self) -> Self {
-        let checks = own.checks.keys().map(|subject| (subject.clone(), Check::Works { ms: 0 }));
-        Self { offer: Offer::LastResort, checks: checks.collect() }
-    }
-
     pub(crate) fn troubled(&self) -> Vec<String> {
         let troubled = self.checks.iter().filter(|(_, check)| !matches!(check, Check::Works { .. }));
         troubled.map(|(subject, _)| subject.clone()).collect()

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use jmap::limits::REQUEST_BYTES_MAX;
 use jmap::request::{Accounts as _, Problem};
 use jmap::session::Session;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 use tracing::Instrument as _;
@@ -206,14 +207,8 @@ async fn download(
         }
     };
 
-    let encode = |byte: u8| {
-        if byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    let name: String = path.name.bytes().map(encode).collect();
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    let name = utf8_percent_encode(&path.name, ESCAPED);
     let media_type =
         query.media_type.filter(|given| !given.is_empty() && HeaderValue::from_str(given).is_ok());
     let fields = [

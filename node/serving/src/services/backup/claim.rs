@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use backup::{FileTree, Repository};
-use nfs_compat::Result;
+use nfs_compat::{IfPresent as _, Result};
 use site_claim::{Claim, ClaimedPlace, SiteClaim, StoredClaim};
 
 use super::{BackupError, Backups};
@@ -17,10 +17,8 @@ struct Destination(Arc<dyn FileTree>);
 
 impl ClaimedPlace for Destination {
     fn read_claim(&self) -> Result<Option<StoredClaim>> {
-        match self.0.read(FILE, 0, BYTES_MAX) {
-            Err(error) if error.is_not_found() => Ok(None),
-            bytes => Ok(Some(StoredClaim::new(&bytes?))),
-        }
+        let Some(bytes) = self.0.read(FILE, 0, BYTES_MAX).if_present()? else { return Ok(None) };
+        Ok(Some(StoredClaim::new(&bytes)))
     }
 
     fn write_claim(&self, text: String) -> Result<()> {

@@ -1,5 +1,5 @@
 //! Finds the accounts that have a witness but no place in the catalog: after an upgrade, after the catalog was
-//! lost or damaged, and while a node of release 0.2.0 creates accounts.
+//! lost or damaged.
 //!
 //! Invariant: this only adds entries. It neither writes to a home nor opens an account.
 

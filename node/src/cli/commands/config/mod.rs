@@ -102,7 +102,7 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminErr
     let loaded = read.and_then(|file| Ok((file.load()?, file)));
     let new_defaults = loaded.as_ref().map(|(config, file)| file.new_defaults(config)).unwrap_or_default();
     let PreflightReport { errors, warnings, users, locked_out, weak_hashes } = match loaded {
-        Ok((config, file)) if args.syntax_only => preflight::examine_text(&file, &config),
+        Ok((config, _)) if args.syntax_only => preflight::examine_text(&config),
         Ok((config, file)) => preflight::examine(&file, &config),
         Err(errors) => PreflightReport { errors, ..PreflightReport::default() },
     };

@@ -43,7 +43,7 @@ fn send_to_other_role(file: &NodeFile, handed: Copies, globals: &Globals) -> Res
         AdminError::new(
             ErrorKind::TryAgain,
             format!(
-                "no {} with {} answers this user ({error}). One of release 0.3.0 takes only SIGHUP",
+                "no {} with {} answers this user ({error})",
                 file.own.node.role.name(),
                 file.path.display()
             ),

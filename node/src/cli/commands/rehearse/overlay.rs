@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use nfs_compat::probe::Mount;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -210,12 +211,8 @@ fn bind(from: &Path, to: &Path) -> Result<()> {
 }
 
 fn mount_points() -> Result<BTreeSet<PathBuf>> {
-    let table = fs::read("/proc/self/mounts")?;
-    let unescaped = |path: &str| path.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\");
-    Ok(String::from_utf8_lossy(&table)
-        .lines()
-        .filter_map(|line| Some(unescaped(line.split(' ').nth(1)?).into()))
-        .collect())
+    let table = fs::read("/proc/self/mountinfo")?;
+    Ok(String::from_utf8_lossy(&table).lines().filter_map(Mount::parse).map(|mount| mount.point).collect())
 }
 
 fn socket_paths() -> Result<BTreeSet<PathBuf>> {

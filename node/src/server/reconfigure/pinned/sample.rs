@@ -129,13 +129,7 @@ impl Sample {
         let errors = file.load().err().unwrap_or_default();
 
         let refusal = format!("an {role} does not use");
-        if errors.iter().any(|error| error.contains(&refusal)) {
-            "refused"
-        } else if file.ignored_keys().iter().any(|warning| warning.starts_with(&self.key)) {
-            "ignored"
-        } else {
-            "accepted"
-        }
+        if errors.iter().any(|error| error.contains(&refusal)) { "refused" } else { "accepted" }
     }
 
     fn reload(&self) -> &'static str {

@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 
-use nfs_compat::EntryKind;
 use nfs_compat::auxiliary::is_in_hold;
+use nfs_compat::{EntryKind, IfPresent as _};
 use store::paths::Home;
 
-use super::handover::if_present;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::account_files::AccountFiles;
 
@@ -24,12 +23,12 @@ impl AccountFiles<'_> {
 
         let mut directories: Vec<PathBuf> = store.index.into_iter().chain([store.at.root]).collect();
         while let Some(directory) = directories.pop() {
-            for entry in if_present(self.fs.read_dir(&directory))?.unwrap_or_default() {
+            for entry in self.fs.read_dir(&directory).if_present()?.unwrap_or_default() {
                 let path = directory.join(&entry.name);
                 if entry.kind == EntryKind::Directory {
                     directories.push(path);
                 } else if entry.name == CACHE && !is_in_hold(&path) {
-                    if_present(self.fs.unlink_auxiliary(&path))?;
+                    self.fs.unlink_auxiliary(&path).if_present()?;
                 }
             }
         }

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use catalog::{AccountRecord, Generation, coding};
 use model::utf7::encode_utf7;
-use nfs_compat::{EntryKind, Error, Fs, Result, publish};
+use nfs_compat::{EntryKind, Error, Fs, IfPresent as _, Result, publish};
 use serde::{Deserialize, Serialize};
 use store::destroy::{HAND_BACK_STAGING, remove_staged};
 use store::dovecot::release::SCRIPTS;
@@ -131,7 +131,7 @@ impl AccountFiles<'_> {
 
         // A new directory in the home could change which format the account is taken to have.
         let beside = if root.starts_with(home.home()) && !fs.exists(root)? { home.home() } else { root };
-        if_present(remove_staged(fs, &beside.join(HAND_BACK_STAGING), EntryKind::Directory))?;
+        remove_staged(fs, &beside.join(HAND_BACK_STAGING), EntryKind::Directory).if_present()?;
         let directory = beside.join(HAND_BACK_STAGING).join(time::unix_us().to_string());
 
         let mut folders = BTreeSet::new();
@@ -149,7 +149,7 @@ impl AccountFiles<'_> {
         let store = &staging.store;
         let export = staging.export();
         let exported_scripts = staging.directory.join(SCRIPTS);
-        if_present(fs.rename(&export.join(SCRIPTS), &exported_scripts))?;
+        fs.rename(&export.join(SCRIPTS), &exported_scripts).if_present()?;
         if let Some(inbox) = &store.inbox {
             move_inbox(fs, &export, &export.join(inbox))?;
         }
@@ -188,7 +188,7 @@ impl AccountFiles<'_> {
     fn saved_handover(&self) -> Result<Option<Handover>> {
         let note = self.home().join(NOTE);
         self.fs.revalidate(&note)?;
-        let Some(bytes) = if_present(self.fs.read(&note, u64::MAX))? else { return Ok(None) };
+        let Some(bytes) = self.fs.read(&note, u64::MAX).if_present()? else { return Ok(None) };
         coding::decode(&bytes)
             .map(Some)
             .map_err(|error| Error::new("read", &note, std::io::Error::other(error)))
@@ -306,8 +306,8 @@ impl Handover {
         fs.create_dir_all(&self.root)?;
 
         for file in &self.outdated {
-            if_present(fs.unlink_auxiliary(file))?;
-            if_present(fs.sync_dir(file.parent().unwrap_or(file)))?;
+            fs.unlink_auxiliary(file).if_present()?;
+            fs.sync_dir(file.parent().unwrap_or(file)).if_present()?;
         }
         for (from, to) in &self.copies {
             // An earlier attempt has made all copies before it moved their originals.
@@ -379,7 +379,7 @@ fn directories_below(fs: &dyn Fs, top: &Path, start: &Path) -> Result<Vec<PathBu
     let mut found = Vec::new();
     let mut waiting = vec![start.to_owned()];
     while let Some(below) = waiting.pop() {
-        let inside = if_present(fs.read_dir(&top.join(&below)))?.unwrap_or_default();
+        let inside = fs.read_dir(&top.join(&below)).if_present()?.unwrap_or_default();
         let is_maildir = !below.starts_with("mailboxes");
         for entry in inside.into_iter().filter(|entry| entry.kind == EntryKind::Directory) {
             if !is_maildir || !MAILDIR.iter().any(|name| entry.name == *name) {
@@ -393,7 +393,7 @@ fn directories_below(fs: &dyn Fs, top: &Path, start: &Path) -> Result<Vec<PathBu
 
 /// Moves a file or directory. Another program may have delivered meanwhile, and so created the directory.
 fn merge(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
-    if !if_present(fs.metadata(to))?.is_some_and(|found| found.kind == EntryKind::Directory) {
+    if !fs.metadata(to).if_present()?.is_some_and(|found| found.kind == EntryKind::Directory) {
         return fs.rename(from, to);
     }
 
@@ -414,11 +414,4 @@ pub(super) fn replace(fs: &dyn Fs, from: &Path, to: &Path) -> Result<()> {
 fn remove_staging(fs: &dyn Fs, directory: &Path) {
     let _ = remove_staged(fs, directory, EntryKind::Directory);
     let _ = fs.remove_dir(directory.parent().unwrap_or(directory));
-}
-
-pub(in crate::accounts) fn if_present<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.is_not_found() => Ok(None),
-        result => result.map(Some),
-    }
 }

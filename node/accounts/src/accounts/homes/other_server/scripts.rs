@@ -4,11 +4,11 @@
 
 use std::path::{Path, PathBuf};
 
-use nfs_compat::{EntryKind, Fs, Result};
+use nfs_compat::{EntryKind, Fs, IfPresent as _, Result};
 use serde::{Deserialize, Serialize};
 use store::dovecot::ScriptPaths;
 
-use super::handover::{if_present, replace};
+use super::handover::replace;
 use crate::accounts::homes::account_files::AccountFiles;
 use crate::accounts::homes::files::names;
 use crate::accounts::homes::side_files;
@@ -52,7 +52,7 @@ impl ExportedScripts {
     pub(super) fn install(&self, fs: &dyn Fs, exported: &Path) -> Result<()> {
         if fs.read_link(&self.link).is_ok() {
             fs.unlink_auxiliary(&self.link)?;
-        } else if if_present(fs.metadata(&self.link))?.is_some_and(|found| found.kind == EntryKind::File) {
+        } else if fs.metadata(&self.link).if_present()?.is_some_and(|found| found.kind == EntryKind::File) {
             put_away(fs, &self.link)?;
         }
 
@@ -68,7 +68,7 @@ impl ExportedScripts {
         if let Some(active) = &self.active {
             side_files::link(fs, &self.directory.join(active), &self.link)?;
         }
-        self.places(fs)?.iter().try_for_each(|place| if_present(fs.sync_dir(place)).map(drop))
+        self.places(fs)?.iter().try_for_each(|place| fs.sync_dir(place).if_present().map(drop))
     }
 }
 

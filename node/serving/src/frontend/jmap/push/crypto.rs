@@ -38,8 +38,8 @@ pub struct ServerKey(SecretKey);
 impl ServerKey {
     /// Returns `None` unless the text has a private key on P-256.
     pub fn from_pem(pem: &[u8]) -> Option<Self> {
-        let der =
-            PrivateKeyDer::from_pem_slice(pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem)).ok()?;
+        let (pem, ..) = encoding_rs::UTF_8.decode(pem);
+        let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()?;
         let der = der.secret_der();
         SecretKey::from_pkcs8_der(der).ok().or_else(|| SecretKey::from_sec1_der(der).ok()).map(Self)
     }

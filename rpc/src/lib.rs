@@ -14,6 +14,7 @@ mod read_ahead;
 pub mod relay;
 pub mod release;
 pub mod replication;
+mod resolver;
 mod revocation;
 mod status;
 pub mod tls;

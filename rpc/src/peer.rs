@@ -382,13 +382,12 @@ impl Channels {
             self.tls.connector(identity)
         };
         let connector = connector.map_err(io::Error::other)?;
-        let error = match tokio::time::timeout(CONNECT_TIMEOUT, dial(&connector, address)).await {
-            Ok(Ok(stream)) => {
+        let error = match dial(&connector, address).await {
+            Ok(stream) => {
                 *route.lock() = PeerRoute::default();
                 return Ok(TokioIo::new(Box::new(stream)));
             }
-            Ok(Err(error)) => error,
-            Err(_) => io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer")),
+            Err(error) => error,
         };
 
         let closed = *route.lock().closed.get_or_insert_with(Instant::now);
@@ -469,12 +468,7 @@ async fn dial_first(connector: &Arc<Handshaker<TlsConnector>>, addresses: &[Stri
         let is_last = called.is_none();
         if let Some(address) = called {
             let connector = Arc::clone(connector);
-            calls.spawn(async move {
-                let dialled = tokio::time::timeout(CONNECT_TIMEOUT, dial(&connector, &address)).await;
-                let silent =
-                    |_| io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer"));
-                dialled.map_err(silent)?
-            });
+            calls.spawn(async move { dial(&connector, &address).await });
         }
 
         tokio::select! {
@@ -531,11 +525,18 @@ pub(crate) type OutgoingStream<T> = RevocableStream<tokio_rustls::client::TlsStr
 
 type Dialled = TokioIo<Box<dyn PeerTransport>>;
 
+/// The lookup of a name does not count towards [`CONNECT_TIMEOUT`].
 #[expect(clippy::disallowed_methods, reason = "this crate opens the connections between nodes")]
 async fn dial(connector: &Handshaker<TlsConnector>, address: &str) -> io::Result<OutgoingStream<TcpStream>> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    connect_tls(connector, stream, ALPN).await
+    let addresses = crate::resolver::resolve(address).await?;
+    let connect = async {
+        let stream = TcpStream::connect(&*addresses).await?;
+        stream.set_nodelay(true)?;
+        connect_tls(connector, stream, ALPN).await
+    };
+
+    let silent = |_| io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer"));
+    tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(silent)?
 }
 
 pub(crate) async fn connect_tls<T: AsyncRead + AsyncWrite + Unpin>(

@@ -67,7 +67,8 @@ pub(crate) async fn open_tunnel(
 
 #[expect(clippy::disallowed_methods, reason = "this crate opens the connections between nodes")]
 pub(crate) async fn dial(address: &str) -> io::Result<TcpStream> {
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    let addresses = crate::resolver::resolve(address).await?;
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&*addresses)).await??;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -49,7 +49,7 @@ section! {
         #[key(reload = Reload::WithCertificates)]
         ca: Option<IdentityFile> = None,
         /// The `listen.peer` addresses of the peer's nodes. A site that has joined by a token needs neither these
-        /// nor a CA.
+        /// nor a CA. Addresses that the peer reports are tried after these.
         peers: Vec<String> = Vec::new(),
         /// Replication mode, which decides whether acknowledgements wait for this peer: "async",
         /// "semi-prefer", "semi-require" or "standby". Nothing waits for a peer that is sent nothing.

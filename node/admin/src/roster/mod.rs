@@ -142,7 +142,8 @@ impl Roster {
         self.sites.sort_by_key(|site| site.slot);
     }
 
-    /// `file` with the members and the peer sites. An address or a policy in the file takes precedence.
+    /// `file` with the members and the peer sites. A member's address or a policy in the file takes precedence,
+    /// and a peer site's addresses in the file come before the learnt ones.
     pub fn complete(&self, file: &Config) -> Config {
         let mut config = file.clone();
         let configured = |id: u8| file.cluster.member.iter().find(|member| member.id == id).cloned();
@@ -165,9 +166,15 @@ impl Roster {
         for joined in &self.sites {
             let place = sites.iter().position(|site| site.name == joined.name);
             match place {
-                Some(place) if !sites[place].peers.is_empty() => {}
-                Some(place) if joined.is_removed => drop(sites.remove(place)),
-                Some(place) => sites[place].peers.clone_from(&joined.addresses),
+                Some(place) if joined.is_removed && sites[place].peers.is_empty() => {
+                    drop(sites.remove(place))
+                }
+                Some(_) if joined.is_removed => {}
+                Some(place) => {
+                    let peers = &mut sites[place].peers;
+                    let learnt: Vec<_> = joined.addresses.iter().filter(|one| !peers.contains(one)).collect();
+                    peers.extend(learnt.into_iter().cloned());
+                }
                 None if joined.is_removed => {}
                 None => sites.push(ReplicationSite {
                     name: joined.name.clone(),
@@ -323,6 +330,22 @@ mod tests {
             generation,
             is_removed: false,
         }
+    }
+
+    #[test]
+    fn the_peers_in_the_file_are_first_addresses() {
+        let mut roster = Roster::default();
+        roster.set_site(PeerSite { addresses: vec!["b2:1".into(), "b1:1".into()], ..site("b", 1, 0) });
+
+        let mut file = Config::default();
+        let peers = vec!["b1:1".into()];
+        file.replication.site.0.push(ReplicationSite {
+            name: "b".into(),
+            slot: 1,
+            peers,
+            ..Default::default()
+        });
+        assert_eq!(roster.complete(&file).replication.site.0[0].peers, ["b1:1", "b2:1"]);
     }
 
     #[test]

@@ -117,6 +117,9 @@ files: {}
 # Keeps the pods from serving, so that `roost cluster rebuild` can run in one.
 maintenance: false
 
+# Allows an upgrade while some nodes are not ready. The site can then lose its majority for a while.
+upgradeUnready: false
+
 resources:
   requests:
     cpu: 250m

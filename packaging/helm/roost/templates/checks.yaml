@@ -22,6 +22,13 @@
 {{- if and $values.backup.existingClaim (eq $values.backup.existingClaim $values.mail.existingClaim) -}}
   {{- fail "backup.existingClaim: backups need a volume other than that of the mail" -}}
 {{- end -}}
+{{- /* A rolling update of pods that start in parallel does not wait for those with lower numbers. */ -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "roost.name" .) -}}
+{{- $present := int (dig "spec" "replicas" 0 $running) -}}
+{{- $ready := int (dig "status" "readyReplicas" 0 $running) -}}
+{{- if and (gt $ready 0) (lt $ready $present) (not $values.maintenance) (not $values.upgradeUnready) -}}
+  {{- fail (printf "only %d of %d nodes are ready, so an upgrade could cost the majority: repair that first, or set upgradeUnready=true" $ready $present) -}}
+{{- end -}}
 {{- if hasKey $values.files "roost.toml" -}}
   {{- fail "files: the chart writes roost.toml; put its keys into config" -}}
 {{- end -}}

@@ -391,6 +391,10 @@ impl File for DiskFile {
         }
     }
 
+    fn stored_bytes(&self) -> Result<u64> {
+        self.file.metadata().map(|found| found.blocks() * 512).map_err(self.error("look up"))
+    }
+
     fn set_modified(&self, to: SystemTime) -> Result<()> {
         self.check_poison("set the time of")?;
         self.times_set.store(true, Ordering::Release);
@@ -581,6 +585,12 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_exists_below_one_that_cannot_be_synced() {
+        assert!(DiskFs::new().sync_dir(Path::new("/proc")).is_err(), "like the directory of an automounter");
+        DiskFs::new().create_dir_all(Path::new("/proc/fs")).unwrap();
+    }
+
+    #[test]
     fn allocation_leaves_the_length_alone() {
         let directory = tempfile::tempdir().unwrap();
         let file = DiskFs::new().create(&directory.path().join("f")).unwrap();
@@ -588,6 +598,7 @@ mod tests {
         file.allocate(65_536).unwrap();
         file.sync().unwrap();
         assert_eq!(file.metadata().unwrap().length, 3);
+        assert!(file.stored_bytes().unwrap() >= 65_536);
     }
 
     #[test]

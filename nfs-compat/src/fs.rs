@@ -124,7 +124,8 @@ pub trait Fs: Send + Sync + 'static {
     /// existing directory is synced too, because its creator may have crashed before syncing.
     fn create_dir_all(&self, path: &Path) -> Result<()> {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        if !self.exists(path)? {
+        let existed = self.exists(path)?;
+        if !existed {
             if let Some(parent) = parent {
                 self.create_dir_all(parent)?;
             }
@@ -138,6 +139,8 @@ pub trait Fs: Send + Sync + 'static {
         match self.sync_dir(parent) {
             // If this process cannot open the parent, the parent's owner created the entry.
             Err(error) if error.kind == ErrorKind::NotPermitted => Ok(()),
+            // The parent of a mount point can be on a filesystem that stores nothing and has no sync, such as autofs.
+            Err(error) if existed && error.source.kind() == std::io::ErrorKind::InvalidInput => Ok(()),
             synced => synced,
         }
     }
@@ -163,6 +166,10 @@ pub trait File: Send + Sync {
     fn sync(&self) -> Result<()>;
     /// Reserves space up to `length` without changing the length. Best effort: an unsupported call is `Ok`.
     fn allocate(&self, length: u64) -> Result<()>;
+    /// The space that the file takes, including what [`Self::allocate`] has really reserved.
+    fn stored_bytes(&self) -> Result<u64> {
+        Ok(self.metadata()?.length)
+    }
     fn set_modified(&self, to: SystemTime) -> Result<()>;
     fn metadata(&self) -> Result<Metadata>;
     fn path(&self) -> &Path;

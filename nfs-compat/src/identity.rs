@@ -248,6 +248,10 @@ impl File for IdentityFile {
         self.file.allocate(length)
     }
 
+    fn stored_bytes(&self) -> Result<u64> {
+        self.file.stored_bytes()
+    }
+
     fn set_modified(&self, to: SystemTime) -> Result<()> {
         self.identity.run(self.path(), || self.file.set_modified(to))
     }

@@ -11,6 +11,10 @@ use std::time::Duration;
 /// A mounted filesystem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
+    /// The kernel gives it to no other mount while this one lasts.
+    pub id: u32,
+    /// `MAJOR:MINOR`, which all mounts of one filesystem share.
+    pub device: String,
     pub point: PathBuf,
     /// The filesystem's type, such as `nfs4`.
     pub kind: String,
@@ -31,8 +35,10 @@ impl Mount {
     /// `36 35 98:0 /root /mount/point rw,noatime master:1 - ext4 /dev/sda1 rw,errors=continue`
     pub fn parse(line: &str) -> Option<Self> {
         let (ours, filesystem) = line.split_once(" - ")?;
-        let mut ours = ours.split(' ').skip(4);
-        let point = ours.next()?;
+        let mut ours = ours.split(' ');
+        let id = ours.next()?.parse().ok()?;
+        let device = ours.nth(1)?.to_owned();
+        let point = ours.nth(1)?;
         let options = ours.next()?;
 
         let mut filesystem = filesystem.split(' ');
@@ -41,6 +47,8 @@ impl Mount {
         let all = options.split(',').chain(filesystem.next().unwrap_or_default().split(','));
 
         Some(Self {
+            id,
+            device,
             point: unescaped(point),
             kind: kind.to_owned(),
             source: unescaped(source).to_string_lossy().into_owned(),
@@ -50,6 +58,15 @@ impl Mount {
 
     pub fn is_nfs(&self) -> bool {
         matches!(self.kind.as_str(), "nfs" | "nfs4")
+    }
+
+    /// Whether no other machine can mount the filesystem.
+    pub fn is_local(&self) -> bool {
+        const LOCAL: [&str; 14] = [
+            "bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "nilfs2", "overlay", "ramfs",
+            "reiserfs", "tmpfs", "xfs", "zfs",
+        ];
+        LOCAL.contains(&self.kind.as_str())
     }
 
     pub fn has(&self, option: &str) -> bool {

@@ -404,6 +404,10 @@ impl File for SimFile {
         self.call(Operation::Allocate, reserve, |_| {})
     }
 
+    fn stored_bytes(&self) -> Result<u64> {
+        self.call(Operation::Metadata, |world| world.stored_bytes(self.inode), |_| {})
+    }
+
     fn set_modified(&self, to: SystemTime) -> Result<()> {
         self.call(Operation::SetModified, |world| world.set_modified(self.inode, to), |_| {})
     }

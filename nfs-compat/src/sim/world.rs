@@ -481,6 +481,11 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn stored_bytes(&self, inode: InodeNumber) -> Result<u64, Errno> {
+        let file = self.file(inode)?;
+        Ok((file.live.len() as u64).max(file.reserved))
+    }
+
     /// Truncates a file, or extends it with zeros.
     pub(super) fn set_length(&mut self, inode: InodeNumber, length: u64) -> Result<(), Errno> {
         let length = usize::try_from(length).map_err(|_| Errno::EFBIG)?;

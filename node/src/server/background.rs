@@ -28,6 +28,7 @@ use crate::rebalance::Balance;
 use crate::rebalance::drain_idle::TransferIdleBuckets;
 use crate::rebalance::handover::StartHandovers;
 use crate::relay::ProbeRelay;
+use crate::sandbox::late_mounts::RestartForLateMounts;
 use crate::time::ClockStepDetector;
 use crate::time::trusted::RecordTime;
 use crate::volume::prober::ProbeVolumes;
@@ -66,6 +67,7 @@ pub(super) fn start(node: &Arc<NodeContext>, stopping: &watch::Receiver<bool>) {
         directory: services.registry.context().caches.clone(),
     });
     jobs.start(ProbeVolumes::new(Arc::clone(&node.prober), Arc::clone(&node.metrics)));
+    jobs.start(RestartForLateMounts::new(Arc::clone(&node.restart)));
 
     jobs.start(ClockStepDetector::from_now());
     jobs.start(RecordTime::new(Arc::clone(&node.fs), config.node.state_dir.clone()));

@@ -139,7 +139,7 @@ impl Stop {
         match self {
             Self::Terminated => "SIGTERM",
             Self::Interrupted => "SIGINT",
-            Self::ForRestart => "roost cluster restart",
+            Self::ForRestart => "a restart",
         }
     }
 }

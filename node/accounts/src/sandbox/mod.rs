@@ -3,6 +3,7 @@
 //! Both apply to the calling thread and to those that it starts, so [`confine`] must run before any lasting thread.
 
 pub mod extractor;
+pub mod late_mounts;
 mod paths;
 pub mod uids;
 
@@ -86,6 +87,10 @@ pub fn confine(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> Stri
 
     for message in allowed.lost_when_replaced(config) {
         tracing::warn!("{message}");
+    }
+
+    if confinement == Confinement::ConfiguredPaths {
+        late_mounts::note_allowed(&allowed.writable);
     }
 
     let all = AccessFs::from_all(ABI::V3);

@@ -1,19 +1,23 @@
-//! A preallocated file on each volume with homes. It is removed when the volume is completely full, so that users
+//! A file that reserves space on each filesystem with homes. It is removed when the volume is completely full, so that users
 //! and operators can still delete mail.
 //!
 //! Roost refuses new mail while a reserve is still free. Only something external, such as another program or
 //! a filesystem snapshot, can fill the volume.
 //!
 //! Invariants:
-//! - The nodes of a site share one ballast file. Creation is exclusive, and only one node can unlink it.
+//! - The nodes of a site share one ballast file, and so do the volumes on one filesystem.
 //! - The ballast is smaller than the reserve, so deliveries cannot consume the released space.
 
 use std::path::{Path, PathBuf};
 
 use account::Limits;
-use nfs_compat::{Fs, Result, Space};
+use nfs_compat::{File, Fs, IfPresent as _, Result, Space};
 
 const BYTES_MAX: u64 = 1 << 30;
+/// The most that is written where space cannot be reserved otherwise, as on NFS.
+const WRITTEN_MAX: u64 = 64 << 20;
+/// A probe writes no more than this, so that it does not pass for a hung one.
+const PIECE_BYTES: u64 = 4 << 20;
 /// No ballast is created if it would be smaller than this.
 const BYTES_MIN: u64 = 4 << 20;
 /// The ballast is released when free space falls below its size divided by this.
@@ -45,18 +49,22 @@ fn decide(space: Space, limits: &Limits) -> BallastAction {
 
 pub(super) struct Ballast {
     path: PathBuf,
+    /// The files of all volumes on this filesystem. Only the first volume makes one.
+    shared: Vec<PathBuf>,
     limits: Limits,
 }
 
 impl Ballast {
-    pub(super) fn new(directory: &Path, limits: Limits) -> Self {
-        Self { path: directory.join("ballast"), limits }
+    /// `directories` are Roost's own on all volumes of this filesystem, and `directory` is one of them.
+    pub(super) fn new(directory: &Path, directories: &[PathBuf], limits: Limits) -> Self {
+        let shared = directories.iter().map(|directory| directory.join("ballast")).collect();
+        Self { path: directory.join("ballast"), shared, limits }
     }
 
     /// Creates or releases the ballast according to the free space. Blocking.
     pub(super) fn maintain(&self, fs: &dyn Fs, space: Space) {
         let kept = match decide(space, &self.limits) {
-            BallastAction::Make(bytes) => self.create(fs, bytes),
+            BallastAction::Make(bytes) => self.fill(fs, bytes),
             BallastAction::GiveUp => self.release(fs),
             BallastAction::Leave => Ok(()),
         };
@@ -65,20 +73,30 @@ impl Ballast {
         }
     }
 
-    fn create(&self, fs: &dyn Fs, bytes: u64) -> Result<()> {
-        if fs.exists(&self.path)? {
-            return Ok(());
-        }
-        let file = match fs.create(&self.path) {
-            // Another node created it first.
-            Err(error) if error.is_exists() => return Ok(()),
-            file => file?,
+    fn fill(&self, fs: &dyn Fs, bytes: u64) -> Result<()> {
+        let wanted = bytes.min(WRITTEN_MAX);
+        let file = match fs.metadata(&self.path).if_present()? {
+            Some(found) if found.length >= wanted => return Ok(()),
+            Some(_) => fs.open_write(&self.path)?,
+            None if self.is_left_to_another(fs)? => return Ok(()),
+            None => {
+                let file = fs.create(&self.path)?;
+                file.allocate(bytes)?;
+                file.sync()?;
+                file
+            }
         };
-        let made = file.allocate(bytes).and_then(|()| file.sync());
-        if made.is_err() {
-            fs.unlink_auxiliary(&self.path)?;
+
+        if file.stored_bytes()? < wanted { append_piece(&*file, wanted) } else { Ok(()) }
+    }
+
+    fn is_left_to_another(&self, fs: &dyn Fs) -> Result<bool> {
+        let [first, later @ ..] = self.shared.as_slice() else { return Ok(false) };
+        let mut is_left = *first != self.path;
+        for other in later {
+            is_left = is_left || fs.exists(other)?;
         }
-        made
+        Ok(is_left)
     }
 
     fn release(&self, fs: &dyn Fs) -> Result<()> {
@@ -95,9 +113,20 @@ impl Ballast {
     }
 }
 
+/// The bytes are random, because a file server may compress or deduplicate.
+fn append_piece(file: &dyn File, wanted: u64) -> Result<()> {
+    let length = file.metadata()?.length;
+    let mut piece = vec![0; wanted.saturating_sub(length).min(PIECE_BYTES) as usize];
+    blake3::Hasher::new().update(&rand::random::<[u8; 16]>()).finalize_xof().fill(&mut piece);
+
+    file.write_at(&piece, length)?;
+    file.sync()
+}
+
 #[cfg(test)]
 mod tests {
     use nfs_compat::SimFs;
+    use nfs_compat::sim::{NfsClient, NfsOptions, NfsVersion};
 
     use super::*;
 
@@ -131,7 +160,7 @@ mod tests {
         let root = Path::new("/mail");
         fs.create_dir_all(&root.join(".roost")).unwrap();
         fs.full_after(Some(1 << 30));
-        let nodes = [(); 2].map(|()| Ballast::new(&root.join(".roost"), Limits::default()));
+        let nodes = [(); 2].map(|()| Ballast::new(&root.join(".roost"), &[], Limits::default()));
         let inspect = || nodes.iter().for_each(|node| node.maintain(&fs, fs.space(root).unwrap()));
         let space = fs.space(root).unwrap();
         let before = space.available_bytes;
@@ -148,5 +177,45 @@ mod tests {
         drop(filler);
         inspect();
         assert_eq!(before - fs.space(root).unwrap().available_bytes, held);
+    }
+
+    #[test]
+    fn on_nfs_the_ballast_is_written_also_over_an_empty_one() {
+        let server = SimFs::new(0);
+        server.create_dir_all(Path::new("/mail")).unwrap();
+        drop(server.create(Path::new("/mail/ballast")).unwrap());
+        server.full_after(Some(1 << 30));
+        let space = server.space(Path::new("/")).unwrap();
+        let BallastAction::Make(bytes) = decide(space, &Limits::default()) else { panic!("{space:?}") };
+
+        let client = NfsClient::mount(&server, NfsOptions::default_of(NfsVersion::V3));
+        for _ in 0..2 {
+            for _ in 0..5 {
+                Ballast::new(Path::new("/mail"), &[], Limits::default()).maintain(&client, space);
+            }
+            let held = space.available_bytes - server.space(Path::new("/")).unwrap().available_bytes;
+            assert!((bytes..bytes + PIECE_BYTES).contains(&held), "{held} of {bytes}");
+            client.unlink_auxiliary(Path::new("/mail/ballast")).unwrap();
+        }
+    }
+
+    #[test]
+    fn the_volumes_of_one_filesystem_have_one_ballast_in_whatever_order_they_are_found() {
+        let fs = SimFs::new(0);
+        fs.full_after(Some(1 << 30));
+        let mut known: Vec<PathBuf> = Vec::new();
+        for name in ["/m", "/z", "/b", "/a"] {
+            fs.create_dir_all(Path::new(name)).unwrap();
+            known.push(name.into());
+            known.sort();
+            for directory in &known {
+                Ballast::new(directory, &known, Limits::default())
+                    .maintain(&fs, fs.space(directory).unwrap());
+            }
+        }
+        assert_eq!(
+            known.iter().filter(|directory| fs.exists(&directory.join("ballast")).unwrap()).count(),
+            1
+        );
     }
 }

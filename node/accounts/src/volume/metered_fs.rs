@@ -229,6 +229,11 @@ impl File for MeteredFile {
         self.file().allocate(length)
     }
 
+    fn stored_bytes(&self) -> Result<u64> {
+        let _call = self.count("metadata");
+        self.file().stored_bytes()
+    }
+
     fn set_modified(&self, to: SystemTime) -> Result<()> {
         let _call = self.count("utimes");
         self.file().set_modified(to)

@@ -117,6 +117,10 @@ impl File for NoSyncFile {
         self.0.allocate(length)
     }
 
+    fn stored_bytes(&self) -> Result<u64> {
+        self.0.stored_bytes()
+    }
+
     fn set_modified(&self, to: SystemTime) -> Result<()> {
         self.0.set_modified(to)
     }

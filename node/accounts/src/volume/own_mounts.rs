@@ -10,11 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nfs_compat::mount_table::MountTable;
-use nfs_compat::{Error, Fs, Result, publish};
+use nfs_compat::{Error, Fs, IfPresent as _, Result, publish};
 use parking_lot::RwLock;
 use store::location::claim_name;
-
-use super::tree_copy::unless_gone;
 
 /// A directory with one of these is a home or a store, and no bare mount point.
 const SIGNS_OF_USE: [&str; 4] = [".roost", "roost-mailbox", "storage", "mailboxes"];
@@ -30,7 +28,7 @@ pub(super) struct OwnMounts {
 impl OwnMounts {
     pub(super) fn open(fs: Arc<dyn Fs>, root: &Path) -> Result<Self> {
         let notes = super::directory(root).join("mounts");
-        let listed = unless_gone(fs.read_dir(&notes))?.unwrap_or_default();
+        let listed = fs.read_dir(&notes).if_present()?.unwrap_or_default();
         let known =
             RwLock::new(listed.into_iter().filter_map(|entry| entry.name.into_string().ok()).collect());
         Ok(Self { fs, notes, known })

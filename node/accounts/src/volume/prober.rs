@@ -168,7 +168,9 @@ impl VolumeProber {
         if volume.role != VolumeRole::Alternative
             && let Ok(space) = fs.space(&volume.path)
         {
-            Ballast::new(&directory, context.limits.clone()).maintain(fs, space);
+            let shared = self.volumes.on_filesystem_of(volume);
+            let shared: Vec<_> = shared.iter().map(|other| other.path.join(other.own_directory())).collect();
+            Ballast::new(&directory, &shared, context.limits.clone()).maintain(fs, space);
         }
         volume.seal()?;
 

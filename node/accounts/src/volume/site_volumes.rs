@@ -12,6 +12,7 @@ use std::sync::Arc;
 use account::Limits;
 use config::Config;
 use nfs_compat::mount_table::{MountTable, Mounts};
+use nfs_compat::probe::Mount;
 use nfs_compat::remove_auxiliary_tree;
 use nfs_compat::{Error, Fs, Identity, Result};
 use parking_lot::RwLock;
@@ -156,6 +157,21 @@ impl SiteVolumes {
         self.others.read().values().chain(&self.alternative).cloned().collect()
     }
 
+    /// The volumes with homes that are on the same filesystem as this one, in the order of [`Self::all`].
+    pub(super) fn on_filesystem_of(&self, volume: &MailVolume) -> Vec<Arc<MailVolume>> {
+        let mounts = self.mounts();
+        let device_of = |one: &MailVolume| Some(&mounts.containing(&self.with_real_root(&one.path))?.device);
+        let device = device_of(volume);
+
+        let mut all = self.all();
+        all.retain(|other| {
+            let has_homes =
+                other.role != VolumeRole::Alternative && other.presence() == Some(Presence::Marked);
+            other.path == volume.path || (has_homes && device.is_some() && device_of(other) == device)
+        });
+        all
+    }
+
     /// Whether no account can get new mail.
     pub fn are_all_full(&self) -> bool {
         self.root.is_full() && self.others.read().values().all(|volume| volume.is_full())
@@ -193,11 +209,19 @@ impl SiteVolumes {
             if let Some(known) = self.others.read().get(above) {
                 return Arc::clone(known);
             }
-            if mounts.at(above).is_some() {
-                return self.add(above);
+            match mounts.at(above) {
+                // Marking it would make the other nodes miss a volume of the site.
+                Some(mount) if self.is_private(mount) => break,
+                Some(_) => return self.add(above),
+                None => {}
             }
         }
         Arc::clone(&self.root)
+    }
+
+    /// Whether the other nodes have other files in the place of this mount.
+    fn is_private(&self, mount: &Mount) -> bool {
+        self.spans_machines && mount.is_local()
     }
 
     /// Follows the symbolic links in a path as far as it exists, so also into a volume that is not mounted. Blocking.
@@ -252,7 +276,11 @@ impl SiteVolumes {
         volume.admit()?;
         self.own_mounts.check(&self.context.mounts, fs, &real)?;
 
-        if self.spans_machines && volume.path.parent().is_none() {
+        if self.spans_machines {
+            // A look inside starts an automounter.
+            let _ = fs.exists(&real.join(".roost"));
+        }
+        if self.mounts().containing(&real).is_some_and(|mount| self.is_private(mount)) {
             let why = "it is on this node's own disk, which the others do not see: mount its volume";
             return Err(Error::new("use", place, std::io::Error::other(why)));
         }

@@ -161,7 +161,7 @@ impl TreeCopy {
 
         // The next pass finds that the parent has lost it.
         let Some(Metadata { inode, length, modified, .. }) =
-            unless_gone(self.fs.fresh_dir_metadata(&source))?
+            self.fs.fresh_dir_metadata(&source).if_present()?
         else {
             return Ok(());
         };
@@ -231,14 +231,14 @@ impl TreeCopy {
                 } else {
                     self.make_way(&target, earlier)?;
                     self.fs.create_dir(&target)?;
-                    unless_gone(self.fs.copy_permissions(&self.from.join(below), &target))?;
+                    self.fs.copy_permissions(&self.from.join(below), &target).if_present()?;
                     Box::default()
                 };
                 self.copy_directory(below, &mut directory, contents, meter)?;
                 Ok(Some(Copied::Directory(directory)))
             }
             EntryKind::Other => {
-                let text = unless_gone(self.fs.read_link(&self.from.join(below)))?;
+                let text = self.fs.read_link(&self.from.join(below)).if_present()?;
                 if !matches!(&earlier, Some(Copied::Link(before)) if Some(before) == text.as_ref()) {
                     self.make_way(&target, earlier)?;
                     if let Some(text) = &text {
@@ -276,7 +276,7 @@ impl TreeCopy {
     ) -> Result<Option<Copied>> {
         let source = self.from.join(below);
         let target = self.staging.join(below);
-        let Some(Metadata { inode, length, modified, .. }) = unless_gone(self.fs.metadata(&source))? else {
+        let Some(Metadata { inode, length, modified, .. }) = self.fs.metadata(&source).if_present()? else {
             self.obsolete.extend(earlier.map(|copied| (target, copied)));
             return Ok(None);
         };
@@ -289,7 +289,7 @@ impl TreeCopy {
             matches!(earlier, Some(Copied::File { listed_inode: before, .. }) if before == listed_inode);
         if !matches!(earlier, Some(Copied::File { stamp: Some(before), .. }) if before == stamp) {
             self.make_way(&target, earlier)?;
-            let Some(file) = unless_gone(self.fs.open(&source))? else { return Ok(None) };
+            let Some(file) = self.fs.open(&source).if_present()? else { return Ok(None) };
             if !self.link_known(&*file, stamp, &target)? {
                 self.copy_file(&*file, stamp, &target, meter)?;
             }
@@ -306,7 +306,7 @@ impl TreeCopy {
     /// Returns false if the file has to be copied. The bytes are compared, because a new file can get an old inode.
     fn link_known(&self, source: &dyn File, stamp: Stamp, target: &Path) -> Result<bool> {
         let Some(known) = self.by_stamp.get(&stamp).filter(|_| stamp.length > 0) else { return Ok(false) };
-        let Some(copy) = unless_gone(self.fs.open(known))? else { return Ok(false) };
+        let Some(copy) = self.fs.open(known).if_present()? else { return Ok(false) };
         if hash_of(source)? != hash_of(&*copy)? {
             return Ok(false);
         }
@@ -328,7 +328,7 @@ impl TreeCopy {
                 .map_err(|why| Error::new("copy", source.path(), why))
         })?;
 
-        unless_gone(self.fs.copy_permissions(source.path(), target))?;
+        self.fs.copy_permissions(source.path(), target).if_present()?;
         file.set_modified(stamp.modified)?;
         file.begin_sync();
         self.unsynced.push(Written { file, hash });
@@ -382,7 +382,7 @@ fn stays(name: &OsStr) -> bool {
 }
 
 fn list_all(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {
-    Ok(unless_gone(fs.read_dir(directory))?.unwrap_or_default())
+    Ok(fs.read_dir(directory).if_present()?.unwrap_or_default())
 }
 
 /// Visits all that moves with a place. A symbolic link or a special file has no metadata.
@@ -398,7 +398,7 @@ pub fn walk(
             let path = directory.join(entry.name);
             if entry.kind == EntryKind::Other {
                 visit(&path, None)?;
-            } else if let Some(found) = unless_gone(fs.metadata(&path))? {
+            } else if let Some(found) = fs.metadata(&path).if_present()? {
                 visit(&path, Some(found))?;
             }
 
@@ -424,7 +424,7 @@ pub fn measure(fs: &dyn Fs, directory: &Path, home: &Path) -> Result<TreeSize> {
             })
         };
         match found {
-            None if unless_gone(fs.read_link(path)).is_err() => {
+            None if fs.read_link(path).if_present().is_err() => {
                 return refused("it is a special file: remove it");
             }
             Some(_) if path.ends_with(".roost") && path.parent() != Some(home) && !is_set_aside() => {
@@ -435,10 +435,6 @@ pub fn measure(fs: &dyn Fs, directory: &Path, home: &Path) -> Result<TreeSize> {
         Ok(())
     })?;
     Ok(size)
-}
-
-pub fn unless_gone<T>(outcome: Result<T>) -> Result<Option<T>> {
-    outcome.if_present()
 }
 
 fn hash_of(file: &dyn File) -> Result<blake3::Hash> {

@@ -51,7 +51,7 @@ pub struct NodeContext {
     pub config_file: PathBuf,
     pub settings: RunningSettings,
     /// Makes the node exit, so that its supervisor starts it again.
-    pub restart: tokio::sync::Notify,
+    pub restart: Arc<tokio::sync::Notify>,
     /// Held while this node admits another to the site.
     pub admitting: tokio::sync::Mutex<()>,
     pub jobs: jobs::Runner,

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use super::{has_landlock, output};
+use crate::fixtures::mounts::Mounts;
 use crate::fixtures::node::{ADA, GRACE, Node, eventually, has_root};
 use crate::user_databases::{deliver, login};
 
@@ -148,4 +149,25 @@ fn the_packaged_unit_lets_a_program_run_a_setgid_file() {
     assert_eq!(deliver(&node, ADA, "one"), 250);
     assert_eq!(node.read("run/group"), "4711\n");
     assert!(node.read(&format!("/proc/{}/status", node.pid())).contains("NoNewPrivs:\t1"));
+}
+
+#[test]
+fn a_node_restarts_for_a_volume_that_is_mounted_after_its_start() {
+    let Some(mounts) = Mounts::of(&["v"]).filter(|_| has_landlock()) else { return };
+    let mut node = Node::prepare();
+    node.set_sandbox(&format!("sandbox = true\nsandbox_paths = [{:?}]", mounts.path("v")));
+    node.set_users(mounts.user(ADA, "v/ada"));
+    node.start_again();
+    assert_eq!(deliver(&node, ADA, "before"), 250);
+
+    node.stop();
+    mounts.unmount("v");
+    node.start_again();
+    assert_eq!(deliver(&node, ADA, "away"), 451);
+
+    mounts.mount("v");
+    eventually("the node exits with 75", || node.has_exited_for_restart().then_some(()));
+    node.start_again();
+    assert_eq!(deliver(&node, ADA, "after"), 250);
+    assert_eq!(node.inbox_subjects(ADA), ["before", "after"]);
 }

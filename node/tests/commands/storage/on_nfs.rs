@@ -8,7 +8,9 @@ use std::time::Duration;
 use nfs_compat::sim::{NfsOptions, ServerQuirk};
 use nfs_mount::Server;
 
-use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::mounts::Mounts;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::nodes::Nodes;
 
 const FROM_B: &[u8] = b"Subject: put there by another host\r\n\r\nthird\r\n";
 
@@ -77,4 +79,31 @@ fn mail_comes_in_by_lmtp_and_out_by_imap_over_a_lossy_nfs_server_that_loses_powe
         drop(node);
         drop(hosts);
     }
+}
+
+#[test]
+fn a_cluster_serves_a_home_that_is_a_network_mount_and_defers_only_the_user_on_a_local_disk() {
+    let Some(mounts) = Mounts::of(&["local"]).filter(|_| nfs_mount::is_available()) else { return };
+    let mut nodes = Nodes::prepare(3, 3, 0);
+    let servers = [Server::new(1), Server::new(2)];
+    let mount = |server: &Server, at: &Path| {
+        std::fs::create_dir_all(at).unwrap();
+        let host = server.mount(NfsOptions::parse("vers=3").unwrap(), at).unwrap();
+        std::fs::set_permissions(at, std::fs::Permissions::from_mode(0o777)).unwrap();
+        host
+    };
+    let _hosts = [mount(&servers[0], &nodes.path("mail")), mount(&servers[1], mounts.path("ada").as_ref())];
+
+    std::fs::write(nodes.path("users"), mounts.user(ADA, "ada") + &mounts.user(GRACE, "local/grace"))
+        .unwrap();
+    nodes.start_all();
+
+    let refused = nodes.roost_with(1, &["save", GRACE], FROM_B);
+    assert!(refused.code != 0 && refused.stderr.contains("own disk"), "{refused:?}");
+    nodes.save(2, ADA, "Subject: one\r\n\r\n");
+    assert!(mounts.has("ada/.roost"));
+
+    assert_eq!(std::fs::read_dir(mounts.path("local")).unwrap().count(), 0, "the disk is not marked");
+    assert_eq!(nodes.roost(3, &["volume", "list", "--json"]).json()["volumes"].as_array().unwrap().len(), 1);
+    nodes.ids().for_each(|id| nodes.kill(id));
 }

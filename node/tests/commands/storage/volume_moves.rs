@@ -460,3 +460,19 @@ fn the_pause_for_a_large_account_is_short() {
     println!("the longest wait was {longest:?}");
     testkit::time_limit("a delivery and a STORE during a move", longest, Duration::from_secs(2));
 }
+
+#[test]
+fn a_renamed_account_is_copied_where_its_filesystem_refuses_the_rename() {
+    let Some(mounts) = Mounts::of(&[]).filter(|mounts| mounts.add_xfs("v", &["one", "two"])) else { return };
+    let node = Node::start();
+    node.set_users(mounts.user(ADA, "v/one/ada"));
+    deliver(&node, ADA, "old");
+
+    node.set_users(mounts.user(GRACE, "v/two/grace"));
+    node.roost(&["account", "rename", ADA, GRACE]);
+    node.roost(&["account", "relocate", "-A"]).ok();
+
+    assert!(mounts.has("v/two/grace/.roost") && !mounts.has("v/one/ada"));
+    assert_eq!(node.inbox_subjects(GRACE), ["old"]);
+    wait_for_verdict(&node, "OK: well");
+}

@@ -16,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use model::AccountId;
-use nfs_compat::{EntryKind, Error, Fs, Inodes, Space, publish, remove_auxiliary_tree};
+use nfs_compat::{EntryKind, Error, Fs, IfPresent as _, Inodes, Space, publish, remove_auxiliary_tree};
 use serde::{Deserialize, Serialize};
 use store::destroy::{MOVE_PREFIX, MOVE_STAGING, PresentStore, Proof, Removals, Unproven, remove_staged};
 
@@ -27,7 +27,7 @@ use super::relocation::{Move, remove_empty_tree};
 use super::side_files::is_same_directory;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
-use crate::volume::tree_copy::{self, TreeCopy, TreeSize, unless_gone};
+use crate::volume::tree_copy::{self, TreeCopy, TreeSize};
 use crate::volume::{self, claim};
 
 const TWIN: &str = "twin";
@@ -60,7 +60,7 @@ impl AccountDirectory {
     fn move_note(&self, account: AccountId) -> nfs_compat::Result<Option<MoveNote>> {
         let path = self.moves_directory().join(account.to_string());
         self.fs.revalidate(&path)?;
-        let Some(bytes) = unless_gone(self.fs.read(&path, NOTE_BYTES_MAX))? else { return Ok(None) };
+        let Some(bytes) = self.fs.read(&path, NOTE_BYTES_MAX).if_present()? else { return Ok(None) };
         serde_json::from_slice(&bytes).map(Some).map_err(|why| Error::new("read", &path, why.into()))
     }
 
@@ -171,9 +171,9 @@ impl AccountDirectory {
                     self.discard(account, &former, &present, removals)?;
                 }
 
-                unless_gone(fs.unlink_auxiliary(&work.join(TWIN)))?;
-                unless_gone(remove_staged(fs, &work.join(MOVE_STAGING), EntryKind::Directory))?;
-                unless_gone(remove_auxiliary_tree(fs, &work))?;
+                fs.unlink_auxiliary(&work.join(TWIN)).if_present()?;
+                remove_staged(fs, &work.join(MOVE_STAGING), EntryKind::Directory).if_present()?;
+                remove_auxiliary_tree(fs, &work).if_present()?;
                 if !is_used(place) {
                     // A mount point stays, and so does a home that only root can remove.
                     let _ = fs.remove_dir(place);
@@ -182,7 +182,7 @@ impl AccountDirectory {
             }
         }
 
-        unless_gone(self.fs.unlink_auxiliary(&self.moves_directory().join(account.id.to_string())))?;
+        self.fs.unlink_auxiliary(&self.moves_directory().join(account.id.to_string())).if_present()?;
         Ok(())
     }
 

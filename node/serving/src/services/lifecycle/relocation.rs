@@ -52,6 +52,14 @@ struct Planned {
     copied: Vec<Move>,
 }
 
+/// How the places of a renamed account move if they stay on their mount.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RenamedPlaces {
+    Rename,
+    /// The filesystem has refused the rename, so they may need a copy.
+    MoveLive,
+}
+
 impl Lifecycle {
     /// The keys of the accounts for which [`Self::relocate`] may have something to do.
     pub async fn due_relocations(&self) -> Result<HashSet<UserName>, AccountAdminError> {
@@ -211,6 +219,20 @@ impl Lifecycle {
             return Ok(Relocated::Failed(error));
         }
 
+        match self.move_places(key, control, RenamedPlaces::Rename).await? {
+            Relocated::Failed(error) if error.crosses_devices() => {
+                self.move_places(key, control, RenamedPlaces::MoveLive).await
+            }
+            outcome @ (Relocated::Moved(_) | Relocated::Blocked { .. } | Relocated::Failed(_)) => Ok(outcome),
+        }
+    }
+
+    async fn move_places(
+        &self,
+        key: &UserName,
+        control: &Arc<MoveControl>,
+        renamed: RenamedPlaces,
+    ) -> Result<Relocated, AccountAdminError> {
         // A store that enters or leaves the home moves in the second round.
         let mut moved = Vec::new();
         for _ in 0..2 {
@@ -220,7 +242,8 @@ impl Lifecycle {
                 break;
             };
             let entry = self.directory.catalog.read().entry(key);
-            if plan.moves.is_empty() || (copied.is_empty() && entry.record.named_at_us() > 0) {
+            let follows_rename = renamed == RenamedPlaces::Rename && entry.record.named_at_us() > 0;
+            if plan.moves.is_empty() || (copied.is_empty() && follows_rename) {
                 break;
             }
 

@@ -67,7 +67,7 @@ impl From<x509_cert::der::Error> for PkiError {
 
 /// Generates a self-signed CA.
 pub fn make_ca() -> Result<CertificateAndKey, PkiError> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = ca_params()?.self_signed(&key)?;
     Ok(CertificateAndKey { certificate: certificate.pem(), key: key.serialize_pem() })
 }
@@ -79,7 +79,7 @@ pub fn issue(
     addresses: &[String],
 ) -> Result<CertificateAndKey, PkiError> {
     check(identity)?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = sign(ca, identity, node_params(identity, addresses)?, &key)?;
     Ok(CertificateAndKey { certificate, key: key.serialize_pem() })
 }
@@ -103,7 +103,7 @@ pub struct NewKey {
 }
 
 pub fn make_key() -> Result<NewKey, PkiError> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     Ok(NewKey { private: key.serialize_pem(), public: key.subject_public_key_info() })
 }
 

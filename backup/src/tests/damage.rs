@@ -54,7 +54,7 @@ fn damage_anywhere_in_a_pack_is_repaired_and_then_pruned() {
 #[test]
 fn a_damaged_index_costs_nothing_and_a_damaged_block_only_itself() {
     let mut site = Site::new();
-    site.use_keys(&[&rcgen::KeyPair::generate().unwrap()]);
+    site.use_keys(&[&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()]);
     for number in 0..3 {
         site.deliver(text(number, BLOCK_BYTES / 2 + 1));
     }
@@ -124,7 +124,7 @@ fn a_pack_stays_if_its_replacement_is_damaged() {
 #[test]
 fn a_missing_key_is_no_damage() {
     let mut site = Site::new();
-    site.use_keys(&[&rcgen::KeyPair::generate().unwrap()]);
+    site.use_keys(&[&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()]);
     site.deliver(text(0, 20));
     site.save().unwrap();
 

@@ -64,7 +64,7 @@ fn old_runs_go_and_so_do_those_of_a_node_that_has_left() {
 
 #[test]
 fn a_site_that_ran_without_its_key_buries_no_deletion() {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut site = Site::saved(&[10]);
     site.use_keys(&[&key]);
     site.delete();

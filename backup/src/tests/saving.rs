@@ -134,7 +134,7 @@ fn backups_are_chosen_by_time_and_ordered_without_the_clock() {
 #[test]
 fn an_account_that_lost_its_history_is_saved_only_after_a_restore_or_by_force() {
     let mut site = Site::new();
-    site.use_keys(&[&rcgen::KeyPair::generate().unwrap()]);
+    site.use_keys(&[&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()]);
     site.deliver(text(0, 10));
     site.deliver(text(1, 10));
     site.save().unwrap();
@@ -159,7 +159,7 @@ fn an_account_that_lost_its_history_is_saved_only_after_a_restore_or_by_force() 
 
 #[test]
 fn the_next_backup_needs_neither_clear_text_nor_the_old_key() {
-    let [old, new] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
+    let [old, new] = [(); 2].map(|()| rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let mut site = Site::saved(&[100, 100]);
     site.end_run("a1");
     assert!(site.shows(&site.mail[0]) && site.shows(b"ada@"));

@@ -86,7 +86,8 @@ fXlgjsiuCA981elu++1DLHQsjb07
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+        CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
     }
 
     fn named(host: &str) -> CertificateParams {
@@ -107,7 +108,7 @@ fXlgjsiuCA981elu++1DLHQsjb07
 
     impl Server {
         fn new(params: &CertificateParams, issuer: &Authority) -> Self {
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             Self { certificate: params.signed_by(&key, issuer).unwrap().pem(), key }
         }
 
@@ -180,7 +181,8 @@ fXlgjsiuCA981elu++1DLHQsjb07
         for (certificate, why) in
             [(version_3, "BadSignature"), (VERSION_1.to_owned(), "UnsupportedCertVersion")]
         {
-            let server = Server { certificate, key: KeyPair::generate().unwrap() };
+            let server =
+                Server { certificate, key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap() };
             assert_refused(&server.refusals_with_file(&server.certificate).await, why);
             assert_refused(&server.refusals(&SourceTrust::Anybody).await, why);
         }

@@ -7,7 +7,7 @@ use nfs_compat::{DiskFs, Fs};
 use super::*;
 
 fn pem() -> String {
-    rcgen::KeyPair::generate().unwrap().serialize_pem()
+    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem()
 }
 
 #[test]

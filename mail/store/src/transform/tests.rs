@@ -9,7 +9,8 @@ use crate::spool::Spool;
 
 #[test]
 fn every_message_decodes_to_itself() {
-    let (root, pair) = (tempfile::tempdir().unwrap(), rcgen::KeyPair::generate().unwrap());
+    let (root, pair) =
+        (tempfile::tempdir().unwrap(), rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let public = Arc::new(PublicKey::from_pem(pair.public_key_pem().as_bytes()).unwrap());
     let private_keys: Arc<[_]> = [PrivateKey::from_pem(pair.serialize_pem().as_bytes()).unwrap()].into();
     let noise: Vec<u8> = StdRng::seed_from_u64(1).random_iter().take(400_000).collect();

@@ -145,11 +145,14 @@ impl WatchedCertificate {
     }
 
     fn self_signed(names: &[String]) -> Result<Self> {
+        let pair =
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("cannot generate a key")?;
+        let params = rcgen::CertificateParams::new(names);
         let made =
-            rcgen::generate_simple_self_signed(names.to_vec()).context("cannot generate a certificate")?;
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
-            .map_err(|error| anyhow::anyhow!("cannot generate a key: {error}"))?;
-        let key = certified(vec![made.cert.der().clone()], any_supported_type(&key)?)?;
+            params.and_then(|params| params.self_signed(&pair)).context("cannot generate a certificate")?;
+
+        let key = PrivateKeyDer::Pkcs8(pair.serialize_der().into());
+        let key = certified(vec![made.der().clone()], any_supported_type(&key)?)?;
         Ok(Self {
             files: None,
             current: Mutex::new(LoadedCertificate { key, modified: FilesStamp::default(), last_error: None }),

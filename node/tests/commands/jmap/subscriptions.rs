@@ -51,7 +51,7 @@ impl PushService {
                 std::thread::spawn(move || take_push(stream.unwrap(), &tls, &report));
             }
         });
-        let site_key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let site_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
         Self { address, certificate: certified.cert.pem(), site_key, pushes }
     }
 

@@ -39,7 +39,10 @@ fn no_site_changes_unless_all_accept() {
     a.verdict(0, "site b is");
     let apply = |keys: &str| a.apply(&format!("quota.storage = '5M'\n{keys}"), "--all-sites --yes");
 
-    a.write("etc/only-here", rcgen::KeyPair::generate().unwrap().serialize_pem());
+    a.write(
+        "etc/only-here",
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem(),
+    );
     let refusal = apply("jmap.push = { key = 'only-here', contact = 'mailto:admin@example.org' }").fails(78);
     assert!(refusal.contains("site b refuses") && refusal.contains("only-here"), "{refusal}");
     assert!(apply("quota.rules = ['nonsense']").fails(78).contains("nothing has changed"));

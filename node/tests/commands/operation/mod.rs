@@ -44,7 +44,7 @@ fn certificate(name: &Path, days_left: u32) {
     params.not_after = (SystemTime::now() + DAY * days_left).into();
     params.not_before = params.not_after - DAY * 90;
 
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let path = |extension| format!("{}.{extension}", name.display());
     std::fs::write(path("key"), key.serialize_pem()).unwrap();
     std::fs::write(path("pem"), params.self_signed(&key).unwrap().pem()).unwrap();

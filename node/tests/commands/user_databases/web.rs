@@ -168,7 +168,10 @@ fn a_sandboxed_node_reads_its_directory_of_signing_keys() {
 
 #[test]
 fn a_jwt_needs_a_published_key_and_the_right_claims() {
-    let (provider, keys) = (Provider::start(), [(); 2].map(|()| rcgen::KeyPair::generate().unwrap()));
+    let (provider, keys) = (
+        Provider::start(),
+        [(); 2].map(|()| rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()),
+    );
     let publish = |id: usize| {
         let [x, y] = [1..33, 33..65].map(|range| URL_SAFE_NO_PAD.encode(&keys[id].public_key_raw()[range]));
         provider.answer(200, json!({ "keys": [{ "kty": "new" }, { "kty": "EC", "crv": "P-256", "kid": id.to_string(), "x": x, "y": y }] }));

@@ -130,8 +130,13 @@ mod tests {
 
     #[test]
     fn a_key_as_an_editor_saves_it_signs_a_token_that_its_public_key_verifies() {
-        let pem =
-            format!("\u{feff}{}", rcgen::KeyPair::generate().unwrap().serialize_pem().replace('\n', "\r\n"));
+        let pem = format!(
+            "\u{feff}{}",
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .unwrap()
+                .serialize_pem()
+                .replace('\n', "\r\n")
+        );
         let key = ServerKey::from_pem(pem.as_bytes()).unwrap();
 
         let field = key.authorization("https://push.example", "mailto:a@example.org", 0);

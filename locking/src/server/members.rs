@@ -319,6 +319,9 @@ impl VoterCore {
         &self,
         change: ChangeMembers<u64, BasicNode>,
     ) -> MemberChangeResult {
+        // A new leader can change the membership only after it has committed an entry.
+        self.apply_committed().await?;
+
         let raft = self.raft.clone();
         let retains = !matches!(change, ChangeMembers::RemoveVoters(_));
         // A change of nodes alone would leave an interrupted change of the voters unfinished.

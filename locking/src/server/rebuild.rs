@@ -101,7 +101,8 @@ impl RebuiltState {
         }
         let raft = unfinished.join("raft");
 
-        let last = LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(1, raft_id(node, 0)), INDEX);
+        // The first election has term 1, which must be above that of every entry.
+        let last = LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(0, raft_id(node, 0)), INDEX);
         // As in a founding membership, addresses are omitted and come from each node's configuration.
         let founders: BTreeMap<RaftId, BasicNode> =
             voters.iter().map(|voter| (raft_id(*voter, 0), BasicNode::new(""))).collect();

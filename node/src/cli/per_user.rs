@@ -178,7 +178,12 @@ async fn step_at_owner(
         return step(record).await;
     }
 
-    let user = account_id(&record.account).to_string();
+    // The owner knows no id of an unused account, so the id is sent only if the name does not lead to the account.
+    let found = context.running.services.auth.lookup_or_removed(record.user.as_str()).await;
+    let user = match found {
+        Ok(Some(found)) if found.account == record.account => record.user.to_string(),
+        Ok(_) | Err(_) => account_id(&record.account).to_string(),
+    };
     let forwarded = ForwardContext { user: Some(user), continued: output.has_printed() };
     let call = Call { arguments: context.words.clone(), forwarded: Some(forwarded) };
 

@@ -72,6 +72,7 @@ fn a_rename_note_of_release_0_2_0_is_imported_once_and_undoes_no_later_rename() 
         for (file, user, key) in notes {
             node.write(&format!("mail/.roost/renamed/{file}"), &format!("{}\n{}\n", at(user), at(key)));
         }
+        node.take_ownership("mail");
     };
     leave_notes(&node);
     node.start_again();

@@ -18,8 +18,6 @@ const BYTES_MAX: u64 = 1 << 30;
 const WRITTEN_MAX: u64 = 64 << 20;
 /// A probe writes no more than this, so that it does not pass for a hung one.
 const PIECE_BYTES: u64 = 4 << 20;
-/// No ballast is created if it would be smaller than this.
-const BYTES_MIN: u64 = 4 << 20;
 /// The ballast is released when free space falls below its size divided by this.
 const RELEASE_DIVISOR: u64 = 4;
 /// The ballast is created when free space exceeds this multiple of the reserve.
@@ -36,9 +34,7 @@ enum BallastAction {
 fn decide(space: Space, limits: &Limits) -> BallastAction {
     let reserve = limits.reserve_bytes(space);
     let bytes = (reserve / 2).min(BYTES_MAX);
-    if bytes < BYTES_MIN {
-        BallastAction::Leave
-    } else if space.available_bytes < bytes / RELEASE_DIVISOR {
+    if space.available_bytes < bytes / RELEASE_DIVISOR {
         BallastAction::GiveUp
     } else if space.available_bytes > reserve.saturating_mul(CREATE_FACTOR) {
         BallastAction::Make(bytes)
@@ -140,18 +136,13 @@ mod tests {
             let limits = Limits { reserve_percent, ..Limits::default() };
             for total in (20..50).map(|shift| 1_u64 << shift) {
                 let BallastAction::Make(bytes) = decide(space(total, total), &limits) else { continue };
-                assert!((BYTES_MIN..=BYTES_MAX).contains(&bytes));
+                assert!((1..=BYTES_MAX).contains(&bytes));
                 assert_eq!(decide(space(0, total), &limits), BallastAction::GiveUp);
                 let given_back = space(bytes + bytes / RELEASE_DIVISOR, total);
                 assert!(limits.full(given_back).is_some(), "{reserve_percent} % of {total}");
                 assert_eq!(decide(given_back, &limits), BallastAction::Leave, "it is not made again at once");
             }
         }
-        assert_eq!(
-            decide(space(100 << 20, 100 << 20), &Limits::default()),
-            BallastAction::Leave,
-            "too small a volume"
-        );
     }
 
     #[test]

@@ -235,6 +235,22 @@ fn a_full_root_refuses_only_its_own_users() {
 }
 
 #[test]
+fn mail_can_be_deleted_on_a_small_volume_that_is_full_at_the_start() {
+    let Some(mounts) = Mounts::of(&[]) else { return };
+    mounts.add("v", "size=16m,mode=777");
+    let mut node = node_with(&mounts, "");
+    eventually("the volume has a ballast", || mounts.has("v/.roost-volume/ballast").then_some(()));
+
+    node.stop();
+    shell(&node, &format!("cat /dev/zero > {} || true", mounts.path("v/filler")));
+    node.start_again();
+    wait_for_verdict(&node, "is full");
+
+    node.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
+    assert_eq!(node.inbox_count(ADA), 0);
+}
+
+#[test]
 fn a_mount_option_that_can_lose_mail_is_refused_on_every_volume() {
     let Some(mounts) = Mounts::of(&["v"]) else { return };
     let node = Node::start();

@@ -178,7 +178,14 @@ impl AccountRecord {
     pub(crate) fn absorbs(&self, other: &Self) -> bool {
         let Some(naming) = self.namings.last() else { return false };
         let is_later = other.created.is_some_and(|created| created.at_us > naming.at_us);
-        naming.replaces(&other.current())
+        // A site can learn of a merge before the rename that has caused it, and then gives the name another account.
+        let merge = DeletionCause::Merged { into: self.current() };
+        let follows_merge = other.deletions.last().is_some_and(|deletion| {
+            deletion.cause == merge
+                && naming.replaces(&AccountRef { key: other.key.clone(), generation: deletion.of })
+        });
+
+        (follows_merge || naming.replaces(&other.current()))
             && other.is_early_use_by(self, naming.at_us)
             && (is_later || !naming.precedes_user_database())
     }

@@ -1,7 +1,7 @@
 //! What a name leads to after concurrent commands, and the table's indexes.
 
 use super::{commit, create, delete, name, rename, stored};
-use crate::{NameConflict, Table};
+use crate::{DeletionCause, NameConflict, Table};
 
 #[test]
 fn a_late_rename_does_not_take_the_account_of_the_next_user() {
@@ -36,6 +36,20 @@ fn an_early_account_is_merged_only_while_the_name_is_the_renamed_users() {
 
     delete(&mut a, "lovelace", 4);
     assert!(matches!(&a.name_conflicts()[..], [NameConflict::Displace(record)] if record.key == early.key));
+}
+
+#[test]
+fn an_account_from_between_a_merge_and_its_rename_is_merged_too() {
+    let [mut a, mut b]: [Table; 2] = Default::default();
+    let ada = commit(&mut b, create(&mut a, "ada", 1));
+    let mut early = commit(&mut b, create(&mut a, "lovelace", 2));
+    let renamed = rename(&mut a, "ada", "lovelace", 3);
+    early.delete(4, None, None, DeletionCause::Merged { into: ada.current() });
+
+    commit(&mut b, early);
+    let second = create(&mut b, "lovelace", 5);
+    commit(&mut b, renamed);
+    assert_eq!(b.name_conflicts(), [NameConflict::Merge { from: second.current(), into: ada.current() }]);
 }
 
 #[test]

@@ -24,6 +24,14 @@ pub struct Link {
     pub loss: u8,
 }
 
+/// What happens to the packets for one port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Firewall {
+    Open,
+    Drops,
+    Rejects,
+}
+
 /// Where packets are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Filter {
@@ -140,6 +148,22 @@ impl Network {
         };
         let rules = way("input", "dport") + &way("output", "sport");
         hosts.iter().try_for_each(|host| nft(&mut nft_on(*host), &rules))
+    }
+
+    /// Filters what arrives at one port. The connections that the host opens are unaffected.
+    pub fn set_firewall(&self, host: HostNumber, port: u16, firewall: Firewall) -> anyhow::Result<()> {
+        let action = match firewall {
+            Firewall::Open => "accept",
+            Firewall::Drops => "drop",
+            Firewall::Rejects => "reject with tcp reset",
+        };
+        let rules = format!(
+            "add table inet jepsen\n\
+             add chain inet jepsen port {{ type filter hook input priority 2; }}\n\
+             flush chain inet jepsen port\n\
+             add rule inet jepsen port tcp dport {port} {action}\n"
+        );
+        nft(&mut nft_on(host), &rules)
     }
 
     /// Delays packets to a host. Without netem, limits the bandwidth so that packets queue. Returns the qdisc

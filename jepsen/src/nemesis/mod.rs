@@ -24,6 +24,7 @@ use parking_lot::FairMutex;
 use testkit::wait;
 
 use crate::hosts::HostNumber;
+use crate::hosts::network::Firewall;
 use crate::isolation::Machines;
 use crate::rng::SeedRng;
 use crate::site::commands::has_cluster_command;
@@ -106,6 +107,12 @@ pub enum Kind {
     NodeFlap,
     /// Let one node run for 50 ms in every 550
     NodeStarve,
+    /// Drop what arrives at one node's peer port
+    NodeDrop,
+    /// Reset and refuse the connections to one node's peer port
+    NodeReject,
+    /// Kill one node every 8 s
+    NodeCrashLoop,
     /// Break a post-login program for 30 s
     LoginProgram,
     /// Move accounts between nodes
@@ -183,6 +190,7 @@ impl Kind {
     fn is_node_fault(self) -> bool {
         self.needs_own_mounts()
             || matches!(self, Self::NodeStateHang | Self::NodePeerCut | Self::NodeFlap | Self::NodeStarve)
+            || matches!(self, Self::NodeDrop | Self::NodeReject | Self::NodeCrashLoop)
     }
 
     /// Such mounts keep the disk busy, so the run must not cut its power.
@@ -211,6 +219,7 @@ impl Kind {
             Self::NodeFail | Self::NodeSlow | Self::NodeStarve | Self::LoginProgram | Self::Reject => {
                 &[Testbed::Hosts, Testbed::Sites]
             }
+            Self::NodeDrop | Self::NodeReject | Self::NodeCrashLoop => &[Testbed::Hosts, Testbed::Sites],
             // A node that is stopped while its mail volume is unreachable cannot hand over in time.
             Self::Rolling | Self::Voters => &[Testbed::Hosts, Testbed::Sites],
             Self::Slow | Self::Cable | Self::Boot | Self::Clock => &[Testbed::Hosts, Testbed::Sites],
@@ -252,6 +261,7 @@ impl Kind {
             Self::NodePeerCut | Self::NodeFlap | Self::NodeStarve | Self::LoginProgram | Self::Reject => {
                 return None;
             }
+            Self::NodeDrop | Self::NodeReject | Self::NodeCrashLoop => return None,
             Self::VolumeUnmount | Self::VolumeFull => return None,
             Self::Move => "move",
             Self::Drain => "drain",
@@ -399,6 +409,9 @@ impl Lane<'_> {
             Kind::NodePeerCut => self.make_unfit(Unfitness::CutFromPeer),
             Kind::NodeFlap => self.make_unfit(Unfitness::Flapping),
             Kind::NodeStarve => self.make_unfit(Unfitness::Starved),
+            Kind::NodeDrop => self.make_unfit(Unfitness::Firewalled(Firewall::Drops)),
+            Kind::NodeReject => self.make_unfit(Unfitness::Firewalled(Firewall::Rejects)),
+            Kind::NodeCrashLoop => self.make_unfit(Unfitness::Crashing),
             Kind::LoginProgram => self.break_login_program(),
             Kind::Move => self.moves(),
             Kind::Drain => self.drain(),

@@ -16,6 +16,7 @@ use super::Lane;
 use super::volumes::{cover_with_fuse, detach};
 use crate::history::Phase::{Begins, Ends};
 use crate::hosts::HostNumber;
+use crate::hosts::network::Firewall;
 use crate::lab::SERVER;
 use crate::site::Site;
 use crate::site::node_watch::NodeWatch;
@@ -31,6 +32,8 @@ pub(super) enum Unfitness {
     CutFromPeer,
     Flapping,
     Starved,
+    Firewalled(Firewall),
+    Crashing,
 }
 
 impl Lane<'_> {
@@ -56,6 +59,8 @@ impl Unfitness {
             Self::CutFromPeer => "cannot reach site b",
             Self::Flapping => "keeps losing touch",
             Self::Starved => "processor",
+            Self::Firewalled(_) => "is down",
+            Self::Crashing => "keeps crashing",
         }
     }
 
@@ -116,6 +121,17 @@ impl Unfitness {
                 sleep(Duration::from_millis(500));
                 site.node(host)?.resume();
                 sleep(Duration::from_millis(50));
+                Ok(())
+            }),
+            Self::Firewalled(firewall) => {
+                let port = site.node(host)?.ports().peer.port();
+                site.network.set_firewall(host, port, firewall)?;
+                work().and(site.network.set_firewall(host, port, Firewall::Open))
+            }
+            Self::Crashing => repeating(work, || {
+                site.take_down(host, "crash loop")?;
+                site.bring_up(host, "crash loop")?;
+                sleep(Duration::from_secs(8));
                 Ok(())
             }),
         }

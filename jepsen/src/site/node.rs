@@ -194,7 +194,7 @@ impl Node {
     }
 
     /// The node has no listeners for ManageSieve and IMAPS, so those have port 0.
-    pub(super) fn ports(&self) -> Ports {
+    pub(crate) fn ports(&self) -> Ports {
         Ports {
             imap: self.imap(),
             pop3: self.pop3(),

@@ -104,7 +104,9 @@ impl<'a> NodeWatch<'a> {
         let members = members(self.site, self.console)?;
         let member =
             members.iter().find(|member| member["id"] == self.host).context("the node is no member")?;
-        let is_aside = member["weight"] == 0 && member["buckets"] == 0 && member["role"] != "leader";
+        let is_firewalled = member["session_live"] == false && member["unreachable"].is_string();
+        let is_aside =
+            (member["weight"] == 0 || is_firewalled) && member["buckets"] == 0 && member["role"] != "leader";
         ensure!(is_aside, "the node has not stepped aside: {member}");
         Ok(())
     }

@@ -133,6 +133,10 @@ impl Site {
             self.deliver(through, *account)?;
         }
 
+        // The rounds would pass for a crash loop.
+        let state = self.node(owner)?.state();
+        self.node(owner)?.shell(&format!("rm -f {}", state.join("short-runs").display()))?;
+
         // Start at a random point between two renewals of the owner's session.
         std::thread::sleep(Duration::from_millis(rng.below(2_000)));
         let started = Instant::now();

@@ -55,13 +55,35 @@ fn an_unfit_node_steps_aside_for_each_cause() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "soak: each fault lasts for longer than a lease"]
+fn a_node_behind_a_firewall_gives_up_its_accounts() -> anyhow::Result<()> {
+    run_site(0, &["--seconds", "0", "--episodes", "2", "--nemeses", "node-drop,node-reject"])
+}
+
+#[test]
 #[ignore = "qualify: it repeats the run above"]
+fn a_learner_behind_a_firewall_gives_up_its_accounts() -> anyhow::Result<()> {
+    let site = ["--nodes", "5", "--voters", "3"];
+    run_site(
+        0,
+        &[&site[..], &["--seconds", "0", "--episodes", "6", "--nemeses", "node-drop,node-reject"]].concat(),
+    )
+}
+
+#[test]
+#[ignore = "qualify: the node must crash three times, and then waits"]
+fn a_node_in_a_crash_loop_waits() -> anyhow::Result<()> {
+    run_site(0, &["--seconds", "0", "--episodes", "1", "--nemeses", "node-crash-loop"])
+}
+
+#[test]
+#[ignore = "qualify: it repeats the run for each cause"]
 fn an_unfit_node_steps_aside_behind_edges() -> anyhow::Result<()> {
     run_site(0, &["--edges", "--seconds", "0", "--episodes", "4", "--nemeses", NODE_NEMESES])
 }
 
 #[test]
-#[ignore = "qualify: it repeats the run above"]
+#[ignore = "qualify: it repeats the run for each cause"]
 fn an_unfit_node_steps_aside_beside_an_arbiter() -> anyhow::Result<()> {
     run_site(0, &["--arbiter", "--seconds", "0", "--episodes", "3", "--nemeses", NODE_NEMESES])
 }

@@ -17,6 +17,7 @@ pub(crate) mod local_witness;
 mod map;
 mod own_witnesses;
 mod quorum;
+mod reachability;
 mod renewal;
 mod voter_choice;
 mod weight;
@@ -24,6 +25,7 @@ mod weight;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -212,6 +214,7 @@ struct Inner {
     /// Send time of the oldest unanswered renewal.
     renewal_pending_since: PendingSince,
     renewals: renewal::RenewalSignals,
+    is_unreachable: AtomicBool,
     /// This node's share of the buckets, relative to the weights of the other nodes.
     weight: watch::Sender<u16>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
@@ -337,6 +340,7 @@ impl Locking {
             counters,
             renewal_pending_since: PendingSince::default(),
             renewals: Default::default(),
+            is_unreachable: AtomicBool::new(false),
             weight: watch::Sender::new(weight),
             tasks: Mutex::new(following),
         });
@@ -346,6 +350,7 @@ impl Locking {
         inner.tasks.lock().push(tokio::spawn(local_witness::flush_when_full(Arc::downgrade(&inner))));
         if inner.lease_tracker.is_some() {
             inner.tasks.lock().push(tokio::spawn(lease_monitor::run(Arc::downgrade(&inner))));
+            inner.tasks.lock().push(tokio::spawn(reachability::run(Arc::downgrade(&inner))));
         }
         Ok(Self(inner))
     }

@@ -70,6 +70,10 @@ impl Inner {
 
     /// A renewal succeeds if a quorum confirms the leader and the session is live in the committed state.
     async fn renew_once(&self) {
+        if self.is_unreachable.load(Ordering::Relaxed) {
+            return;
+        }
+
         let sent = boottime();
         let session = self.session_lease.lock().session;
         self.renewal_pending_since.set(self.renewal_pending_since.at().or(Some(sent)));

@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rpc::coordination::{CallError, Refused};
 
+use crate::clock::boottime;
 use crate::peer::error::VoterError;
 use crate::raft::coding;
 use crate::server::VoterCore;
@@ -80,11 +81,13 @@ pub struct PeerHandler {
     groups: Mutex<BTreeMap<u16, GroupEndpoint>>,
     /// Tells this process from an earlier one at the same address.
     process: u64,
+    /// The boot time of the last call from another node.
+    last_call: Mutex<Duration>,
 }
 
 impl Default for PeerHandler {
     fn default() -> Self {
-        Self { groups: Mutex::default(), process: rand::random() }
+        Self { groups: Mutex::default(), process: rand::random(), last_call: Mutex::new(boottime()) }
     }
 }
 
@@ -116,6 +119,10 @@ impl PeerHandler {
         }
     }
 
+    pub(crate) fn since_last_call(&self) -> Duration {
+        boottime().saturating_sub(*self.last_call.lock())
+    }
+
     fn endpoint(&self, group: u16) -> GroupEndpoint {
         self.groups.lock().get(&group).cloned().unwrap_or_default()
     }
@@ -128,6 +135,7 @@ impl PeerHandler {
         kind: u32,
         payload: Bytes,
     ) -> BoxFuture<'_, Result<Bytes, Refused>> {
+        *self.last_call.lock() = boottime();
         Box::pin(async move {
             let kind = Kind::from_number(kind).ok_or_else(|| {
                 Refused(format!(

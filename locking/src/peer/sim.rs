@@ -23,6 +23,8 @@ struct SimPeerState {
     handlers: BTreeMap<u8, Arc<PeerHandler>>,
     /// The cut links, as `(from, to)`.
     cut: BTreeSet<(u8, u8)>,
+    /// The nodes that get no calls, but do get the replies to their own.
+    dropping_calls: BTreeSet<u8>,
     /// The links whose connections are reset and refused.
     rejected: watch::Sender<BTreeSet<(u8, u8)>>,
     /// The links that have carried a call which waits for a crash.
@@ -60,6 +62,7 @@ impl SimPeerNetwork {
             rng: StdRng::seed_from_u64(seed),
             handlers: BTreeMap::new(),
             cut: BTreeSet::new(),
+            dropping_calls: BTreeSet::new(),
             rejected: watch::Sender::default(),
             watched: BTreeSet::new(),
             appends: BTreeMap::new(),
@@ -103,6 +106,16 @@ impl SimPeerNetwork {
         self.0.lock().rejected.send_modify(|links| links.extend([(one, other), (other, one)]));
     }
 
+    /// Drops what arrives at a node's peer port.
+    pub fn drop_calls_to(&self, node: u8) {
+        self.0.lock().dropping_calls.insert(node);
+    }
+
+    /// Resets and refuses the connections to a node's peer port.
+    pub fn reject_calls_to(&self, node: u8) {
+        self.0.lock().rejected.send_modify(|links| links.extend((0..=u8::MAX).map(|from| (from, node))));
+    }
+
     /// Whether `from` has begun to watch for a crash of `to`.
     pub fn is_watching(&self, from: u8, to: u8) -> bool {
         self.0.lock().watched.contains(&(from, to))
@@ -117,6 +130,7 @@ impl SimPeerNetwork {
         let mut inside = self.0.lock();
         inside.rejected.send_replace(BTreeSet::new());
         inside.cut.clear();
+        inside.dropping_calls.clear();
         inside.lost_replies_percent = 0;
         inside.delay_max = Duration::ZERO;
     }
@@ -146,7 +160,7 @@ impl SimPeerNetwork {
         MessageFaults {
             handler: inside.handlers.get(&to).cloned(),
             delays,
-            arrives: !inside.cut.contains(&(from, to)),
+            arrives: !inside.cut.contains(&(from, to)) && !inside.dropping_calls.contains(&to),
             reply_lost: inside.rng.random_ratio(percent, 100),
         }
     }

@@ -9,6 +9,7 @@
 //! - A voter participates only under its own identity ([`bootstrap`]).
 
 mod bootstrap;
+mod call_back;
 mod core;
 mod crashes;
 mod disk;

@@ -4,6 +4,7 @@
 mod crashes;
 mod disks;
 mod failover;
+mod firewalls;
 mod forming;
 mod frozen;
 mod giving;

@@ -57,7 +57,7 @@ pub(super) fn start(node: &Arc<NodeContext>, stopping: &watch::Receiver<bool>) {
         jobs.start(Balance::new(locking.clone(), Arc::clone(&node.metrics)));
         jobs.start(LogCluster::new(locking.clone()));
         jobs.start(ConfirmClock(Arc::clone(node)));
-        jobs.start(MeasureVitals(Arc::clone(node)));
+        jobs.start(MeasureVitals::new(Arc::clone(node)));
         jobs.until(stopping.clone()).start(StepAsideWhileUnfit::new(Arc::clone(node)));
     }
 

@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 
 use super::admission::Applicant;
 use super::same_tree::{TreeCheck, TreeVerdict};
+use crate::context::fitness::short_runs::RunHistory;
 use crate::volume::claim::{self, Claim, HeldClaim, TreeRefused};
 use crate::volume::{self, Superblock, startup_check};
 
@@ -32,6 +33,7 @@ pub(super) struct JoiningNode<'a> {
     pub(super) tree: &'a TreeCheck,
     /// Set if the node may ask to be admitted.
     pub(super) own_address: Option<String>,
+    pub(super) history: RunHistory,
     /// Runs the coordination service.
     pub(super) control: Handle,
 }
@@ -50,6 +52,9 @@ impl JoiningNode<'_> {
         }
 
         let mut options = locking_options(config, self.fs, floor, peers)?;
+        if self.history == RunHistory::CrashLoop {
+            options.weight = 0;
+        }
         options.mark_records = volume::marks::read_all(&**self.fs, &config.mail.root)?;
         let is_new = startup_check::served_tree_id(&**self.fs, config).is_none();
         let address = self.own_address.clone().filter(|_| is_cluster && is_new);

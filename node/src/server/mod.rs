@@ -77,6 +77,7 @@ use crate::cluster::ownership::BucketOwners;
 use crate::cluster::router::{OwnershipMap, Router, SingleNodeOwnership};
 use crate::cluster::sessions::SessionTable;
 pub use crate::context::NodeContext;
+use crate::context::fitness::short_runs::{self, RunHistory};
 use crate::context::report::Monitoring;
 use crate::delivery::Filter;
 use crate::frontend::clients::Frontend;
@@ -295,12 +296,16 @@ impl Node {
         let (peer_address, peers) = peers.transpose()?.unzip();
 
         let own_address = admission::listed_address(&roster);
+        let balances = matches!(ownership, Ownership::OfMembers) && config.is_cluster();
+        let history =
+            if balances { RunHistory::read(&*own, &config.node.state_dir) } else { RunHistory::Steady };
         let joining = JoiningNode {
             config: &config,
             fs: &own,
             tls: &node_tls,
             tree: &handlers.tree,
             own_address,
+            history,
             control,
         };
         let (locking, claim) = joining.join(ownership.site(&node_tls, &config, &handlers)).await?;
@@ -309,15 +314,21 @@ impl Node {
         marks.write();
         replicator.load_refill_state()?;
 
+        let monitoring = Monitoring::new(tokens, certificates);
+        if balances {
+            short_runs::count_start(&*own, &config.node.state_dir)?;
+        }
+        if history == RunHistory::CrashLoop {
+            monitoring.stand_aside_after_crashes();
+        }
+
         let jobs = jobs::Runner::new(ended);
-        let balances = matches!(ownership, Ownership::OfMembers) && config.is_cluster();
         let router =
             Router::new(ownership.owners(&config, &locking, &jobs), Some(channels), Arc::clone(&metrics));
         time::trusted::resume(&*fs, &config.node.state_dir);
         let pool = Arc::new(Pool::start("account", workers(&config))?);
         let configured = Configured { config, config_file, roster, settings, keys, mount_stats };
         let site = JoinedSite { locking, node_tls, claim: site_claim, replicator, router, balances };
-        let monitoring = Monitoring::new(tokens, certificates);
         let running = Arc::new(assemble(configured, site, metrics, fs, monitoring, jobs, &pool)?);
         crate::server::share_volume::prepare(&running).await?;
         let phases = ShutdownPhases { stopping, closing };

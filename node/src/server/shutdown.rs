@@ -10,6 +10,7 @@ use locking::LeaseState;
 
 use super::{Node, NodeContext};
 use crate::cluster::router::lease_changed;
+use crate::context::fitness::short_runs;
 use crate::integrations::dicts::QueuedDict;
 
 /// Grace period for admin commands that are running at shutdown.
@@ -26,6 +27,9 @@ impl Node {
     pub async fn stop(self) -> Result<()> {
         self.stop.send_replace(true);
         self.running.locking.decline_leadership();
+        let node = Arc::clone(&self.running);
+        tokio::task::spawn_blocking(move || short_runs::clear(&*node.fs, &node.config.node.state_dir));
+
         let closed = self.close_accounts().await;
         if closed {
             let marks = Arc::clone(&self.marks);

@@ -10,6 +10,8 @@ mod server;
 mod sqlite;
 mod tls;
 
+use std::sync::OnceLock;
+
 use auth::passdb::{Lookup, LookupPurpose, UserFields, UserRow, UserSource};
 use auth::{Scheme, Unavailable};
 
@@ -73,6 +75,8 @@ pub(crate) struct SqlUsers {
     user_query: Option<SqlQuery>,
     iterate_query: Option<String>,
     scheme: Scheme,
+    /// The first lookup that has succeeded. A server can accept connections and yet fail every query of its tables.
+    proven_query: OnceLock<String>,
 }
 
 impl SqlUsers {
@@ -101,7 +105,14 @@ impl SqlUsers {
         };
         let iterate_query = query("iterate_query")?.map(fixed).transpose()?;
 
-        let users = Self { pool: Pool::new(servers), password_query, user_query, iterate_query, scheme };
+        let users = Self {
+            pool: Pool::new(servers),
+            password_query,
+            user_query,
+            iterate_query,
+            scheme,
+            proven_query: OnceLock::new(),
+        };
         for purpose in purposes {
             users.query_for(*purpose)?;
         }
@@ -143,6 +154,9 @@ impl UserSource for SqlUsers {
             }
         })?;
 
+        if lookup.purpose == LookupPurpose::User && !rows.is_empty() {
+            self.proven_query.get_or_init(|| text);
+        }
         if rows.len() > 1 && lookup.purpose == LookupPurpose::Password {
             return Err(Unavailable(format!(
                 "password_query returned {} rows for {}",
@@ -170,7 +184,12 @@ impl UserSource for SqlUsers {
     }
 
     fn ping(&self) -> Result<(), Unavailable> {
-        self.pool.run(LOOKUP_TIMEOUT, SqlConnection::ping)
+        let Some(text) = self.proven_query.get() else {
+            return self.pool.run(LOOKUP_TIMEOUT, SqlConnection::ping);
+        };
+        self.pool.run(LOOKUP_TIMEOUT, async |connection| {
+            connection.rows(text).await.map(drop).map_err(unavailable)
+        })
     }
 
     fn default_scheme(&self) -> Scheme {

@@ -15,6 +15,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use session::{LoginFailed, ReadFailed, RecipientRefused, SpoolFailed};
 
+use super::user_shares::{UserShares, UsualOutcome};
 use crate::time;
 
 /// Failures that are this far apart are more than the pause of a failover.
@@ -182,8 +183,11 @@ pub struct LastingFailure {
 #[derive(Default)]
 pub struct Deferrals {
     pub(super) total: Family<ByStep, Counter>,
-    has_failures: AtomicBool,
+    /// Whether a success can change anything.
+    is_alert: AtomicBool,
     failures: Mutex<BTreeMap<(ServiceStep, &'static str), StepFailures>>,
+    /// Lock `failures` first.
+    shares: Mutex<UserShares>,
 }
 
 #[derive(Default)]
@@ -204,9 +208,43 @@ struct Failure {
 
 impl Deferrals {
     pub fn record(&self, step: ServiceStep, protocol: &'static str, user: &str, outcome: ClientOutcome) {
-        if outcome != ClientOutcome::Served || self.has_failures.load(Ordering::Relaxed) {
+        if outcome != ClientOutcome::Served || self.is_alert.load(Ordering::Relaxed) {
+            // A login is recorded by its front end, which is not to blame for the owner.
+            if step != ServiceStep::Login {
+                self.count_user(step, user, &outcome);
+            }
             self.record_at(step, protocol, user, outcome, time::now());
         }
+    }
+
+    /// For the owner's part of a login.
+    pub fn record_opening(&self, user: &str, outcome: &ClientOutcome) {
+        if *outcome != ClientOutcome::Served || self.is_alert.load(Ordering::Relaxed) {
+            self.count_user(ServiceStep::Login, user, outcome);
+        }
+    }
+
+    fn count_user(&self, step: ServiceStep, user: &str, outcome: &ClientOutcome) {
+        let cause = match outcome {
+            ClientOutcome::Neutral | ClientOutcome::Isolated { .. } => return,
+            ClientOutcome::Served => None,
+            ClientOutcome::Deferred(cause) => Some(shortened(cause)),
+        };
+
+        let mut shares = self.shares.lock();
+        shares.record(step, shortened(user), cause, time::now());
+        self.is_alert.store(true, Ordering::Relaxed);
+    }
+
+    /// Has the successes counted for a while, because another node wants to compare itself with this one.
+    pub fn watch_users(&self) {
+        let mut shares = self.shares.lock();
+        shares.watch(time::now());
+        self.is_alert.store(true, Ordering::Relaxed);
+    }
+
+    pub fn usual_outcomes(&self) -> BTreeMap<ServiceStep, UsualOutcome> {
+        self.shares.lock().usual(time::now())
     }
 
     fn record_at(
@@ -233,7 +271,7 @@ impl Deferrals {
         self.total.get_or_create(&ByStep { protocol, step: step.name() }).inc();
 
         let mut all = self.failures.lock();
-        self.has_failures.store(true, Ordering::Relaxed);
+        self.is_alert.store(true, Ordering::Relaxed);
         let failures = all.entry((step, protocol)).or_default();
         failures.forget_old(now);
         failures.in_a_row += usize::from(!is_isolated);
@@ -251,7 +289,9 @@ impl Deferrals {
         let mut all = self.failures.lock();
         all.values_mut().for_each(|failures| failures.forget_old(now));
         all.retain(|_, failures| !failures.subjects.is_empty());
-        self.has_failures.store(!all.is_empty(), Ordering::Relaxed);
+        let shares = self.shares.lock();
+        self.is_alert.store(!all.is_empty() || shares.is_watched(now), Ordering::Relaxed);
+        drop(shares);
 
         let mut lasting = Vec::new();
         for (&(step, protocol), failures) in all.iter().filter(|(_, failures)| failures.are_lasting()) {
@@ -273,6 +313,11 @@ impl Deferrals {
     /// For failures whose cause the verdict names by itself, so that they do not outlast it.
     pub fn forget(&self) {
         self.failures.lock().clear();
+    }
+
+    /// For the same reason. They would otherwise count against this node when the cause has gone.
+    pub fn forget_users(&self) {
+        *self.shares.lock() = UserShares::default();
     }
 }
 

@@ -8,3 +8,4 @@ pub mod deferrals;
 pub mod dovecot_syslog;
 pub mod logging;
 pub mod metrics;
+pub mod user_shares;

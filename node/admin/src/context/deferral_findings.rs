@@ -13,14 +13,23 @@ impl NodeContext {
 
     /// Lets the verdict be well as soon as a cause that it names by itself has gone.
     pub(super) fn forget_explained_deferrals(&self) {
-        if self.can_commit().is_err() || self.volumes.all().iter().any(|volume| volume.trouble().is_some()) {
+        if self.has_named_trouble() {
             self.metrics.deferrals.forget();
         }
     }
+
+    pub(super) fn has_named_trouble(&self) -> bool {
+        self.can_commit().is_err() || self.volumes.all().iter().any(|volume| volume.trouble().is_some())
+    }
 }
 
-fn finding(node: &str, failure: LastingFailure) -> HealthFinding {
-    let LastingFailure { step, protocol, user, cause } = failure;
+/// What the clients of a step ask for, and what the operator can do if that fails.
+pub(super) struct StepWording {
+    pub(super) requests: &'static str,
+    pub(super) next_step: &'static str,
+}
+
+pub(super) fn wording(step: ServiceStep) -> StepWording {
     let for_user = "Remove the cause. `roost activity` and `roost verify` for that user show more.";
     let (requests, next_step) = match step {
         ServiceStep::Authentication => (
@@ -37,6 +46,12 @@ fn finding(node: &str, failure: LastingFailure) -> HealthFinding {
         ServiceStep::Scan | ServiceStep::Read => ("reads", for_user),
         ServiceStep::Change => ("changes", for_user),
     };
+    StepWording { requests, next_step }
+}
+
+fn finding(node: &str, failure: LastingFailure) -> HealthFinding {
+    let LastingFailure { step, protocol, user, cause } = failure;
+    let StepWording { requests, next_step } = wording(step);
 
     let user = user.map(|user| format!(", last for {user}")).unwrap_or_default();
     let reason = format!("{requests} by {protocol} keep failing on node {node}{user}: {cause}");

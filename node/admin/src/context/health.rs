@@ -29,6 +29,8 @@ pub enum NotReady {
     NoLeader,
     #[error("this node cannot reach a majority of its site: its lease has expired")]
     LeaseExpired,
+    #[error("the other nodes cannot connect to this node's listen.peer: check its firewall")]
+    Unreachable,
     #[error("this node has no session with the coordination service")]
     NoSession,
     #[error("{0}")]
@@ -141,6 +143,9 @@ impl NodeContext {
         }
         if let Some(why) = self.state_disk_failure() {
             return Err(NotReady::Volume(why));
+        }
+        if self.locking.is_unreachable() {
+            return Err(NotReady::Unreachable);
         }
         if status.group.leader.is_none() {
             return Err(NotReady::NoLeader);

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bucket_probe::{BucketProbe, BucketState};
 use super::contents::ContentDigests;
+use super::fitness::comparison::Unfitness;
 use super::fitness::standing::Standing;
 use super::fitness::vitals::Vitals;
 use super::tokens::Tokens;
@@ -167,6 +168,14 @@ impl Monitoring {
             rendering: Mutex::default(),
             refreshing: Arc::default(),
         }
+    }
+
+    /// For a node that has started without a weight.
+    pub fn stand_aside_after_crashes(&self) {
+        let trouble = Unfitness::crash_loop();
+        tracing::error!("this node takes no accounts yet, because {}", trouble.why);
+        self.vitals.lock().note_flapping(trouble.clone(), time::now());
+        *self.standing.lock() = Standing::Unfit(trouble);
     }
 
     pub(super) fn resume_outage(&self, name: String, since: i64) {

@@ -10,4 +10,5 @@ mod old_state;
 mod one_tree;
 mod rebuild;
 mod share_volume;
+mod unfit;
 mod voters;

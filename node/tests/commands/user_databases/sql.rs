@@ -55,6 +55,12 @@ fn serves_the_panels_users(node: &Node, sql: impl Fn(&str)) {
     assert_eq!((login(node, GRACE, "password").as_str(), deliver(node, GRACE, "two")), (REFUSED, 552));
     set("nets = NULL, receives = 0");
     assert_eq!((login(node, GRACE, "password").as_str(), deliver(node, GRACE, "three")), ("OK", 550));
+
+    let readiness = || node.roost(&["check", "--ready"]).code;
+    sql("ALTER TABLE mailbox RENAME TO elsewhere");
+    assert_eq!(readiness(), 1, "the server answers, but each lookup fails");
+    sql("ALTER TABLE elsewhere RENAME TO mailbox");
+    assert_eq!(readiness(), 0);
 }
 
 /// Lets the database compare a password that is full of quotes and backslashes.

@@ -9,15 +9,19 @@ use tokio::time::timeout;
 use super::comparison::{Check, Fitness, Offer, Unfitness};
 use crate::context::NodeContext;
 use crate::context::bucket_probe::BucketState;
+use crate::context::deferral_findings::{StepWording, wording};
 use crate::context::volume_report::next_step_for;
 use crate::roster::messages::describe;
 use crate::telemetry::metrics::SLOW_WRITE;
+use crate::telemetry::user_shares::UsualOutcome;
 use crate::time;
 use crate::volume::mail_volume::{MailVolume, VolumeRole};
 use crate::volume::monitor::VolumeMonitor;
 
 /// Shorter than the time that another node waits for the results.
 const TEST_WAIT: Duration = Duration::from_secs(2);
+/// Shorter than the time for which a node must be outdone, so that a trouble which has ended moves nothing.
+const STILL_DEFERS: Duration = Duration::from_secs(3);
 const STATE_DISK: &str = "state disk";
 const CHECK_DISK: &str = "Check that disk.";
 
@@ -60,11 +64,41 @@ impl NodeContext {
             checks.insert(site_subject(site), check_link(site, is_up));
         }
         checks.extend(self.monitoring.vitals.lock().checks(time::now()));
+        checks.extend(self.check_users());
         Fitness { offer: self.offer(), checks }
+    }
+
+    /// What the users get from each step, whatever the cause.
+    fn check_users(&self) -> Vec<(String, Check)> {
+        if self.has_named_trouble() {
+            self.metrics.deferrals.forget_users();
+        }
+
+        // A node that stands aside has no users who could show that the trouble lasts.
+        let is_aside = self.monitoring.standing.lock().is_aside();
+        let mut checks = Vec::new();
+        for (step, outcome) in self.metrics.deferrals.usual_outcomes() {
+            let check = match outcome {
+                UsualOutcome::Served => Check::works(Duration::ZERO),
+                UsualOutcome::Deferred { ago, .. } if ago > STILL_DEFERS && !is_aside => continue,
+                UsualOutcome::Deferred { cause, .. } => {
+                    let StepWording { requests, next_step } = wording(step);
+                    Check::fails(
+                        format!("most {requests} fail there, unlike on another node: {cause}"),
+                        next_step,
+                    )
+                }
+            };
+            // It sorts last, so that a subject which names the cause is reported instead.
+            checks.push((format!("~{}", step.name()), check));
+        }
+        checks
     }
 
     /// Tests `subjects` anew, and the servers that only a test says anything about.
     pub(crate) async fn test_fitness(&self, subjects: &[String]) -> Fitness {
+        self.metrics.deferrals.watch_users();
+
         let mut volumes = self.volumes.all();
         volumes.retain(|volume| subjects.contains(&volume_subject(volume)));
         let state_disk = async {

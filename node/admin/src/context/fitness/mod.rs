@@ -2,5 +2,6 @@
 
 mod checks;
 pub mod comparison;
+pub mod short_runs;
 pub mod standing;
 pub mod vitals;

@@ -1,4 +1,4 @@
-//! Notices that this node's process is starved of processor time, or keeps losing touch with its site.
+//! Notices that this node's process is starved of processor time, keeps losing touch with its site, or keeps crashing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use jobs::{Job, Next, Trigger};
 
-use super::comparison::Check;
+use super::comparison::{Check, Unfitness};
+use super::short_runs;
 use crate::context::NodeContext;
 use crate::time;
 
@@ -28,10 +29,26 @@ pub(crate) struct Vitals {
     delays: VecDeque<Duration>,
     lost_sessions: u64,
     last_loss: Option<Instant>,
-    flaps_until: Option<Instant>,
+    flapping: Option<Flapping>,
+}
+
+struct Flapping {
+    trouble: Unfitness,
+    until: Instant,
+}
+
+impl Unfitness {
+    pub(crate) fn crash_loop() -> Self {
+        let why = "it keeps crashing soon after its start".to_owned();
+        Self { why, next_step: "Read that node's log, and check its memory limit.".to_owned() }
+    }
 }
 
 impl Vitals {
+    pub(crate) fn note_flapping(&mut self, trouble: Unfitness, now: Instant) {
+        self.flapping = Some(Flapping { trouble, until: now + STEADY_AFTER });
+    }
+
     fn record(&mut self, delay: Duration, lost_sessions: u64, now: Instant) {
         self.delays.push_front(delay);
         self.delays.truncate(NAPS);
@@ -39,7 +56,8 @@ impl Vitals {
         if std::mem::replace(&mut self.lost_sessions, lost_sessions) < lost_sessions
             && self.last_loss.replace(now).is_some_and(|before| now < before + RELAPSE_WITHIN)
         {
-            self.flaps_until = Some(now + STEADY_AFTER);
+            let why = "it keeps losing touch with the other nodes".to_owned();
+            self.note_flapping(Unfitness { why, next_step: "Check that node's network.".to_owned() }, now);
         }
     }
 
@@ -57,17 +75,25 @@ impl Vitals {
             Check::impaired(delay, why, "Check that host's load and memory, and the service's CPU limit.")
         };
 
-        let lease = if self.flaps_until.is_some_and(|until| now < until) {
-            let why = "it keeps losing touch with the other nodes".to_owned();
-            Check::impaired(Duration::MAX, why, "Check that node's network.")
-        } else {
-            Check::works(Duration::ZERO)
+        let lease = match self.flapping.as_ref().filter(|flapping| now < flapping.until) {
+            Some(flapping) => Check::Impaired { ms: u64::MAX, trouble: flapping.trouble.clone() },
+            None => Check::works(Duration::ZERO),
         };
         [("processor".to_owned(), processor), ("lease".to_owned(), lease)]
     }
 }
 
-pub struct MeasureVitals(pub Arc<NodeContext>);
+pub struct MeasureVitals {
+    node: Arc<NodeContext>,
+    /// `None` once this run has lasted.
+    short_until: Option<Instant>,
+}
+
+impl MeasureVitals {
+    pub fn new(node: Arc<NodeContext>) -> Self {
+        Self { node, short_until: Some(time::now() + short_runs::LASTING) }
+    }
+}
 
 #[async_trait]
 impl Job for MeasureVitals {
@@ -84,7 +110,13 @@ impl Job for MeasureVitals {
         tokio::time::sleep(NAP).await;
         let delay = began.elapsed().saturating_sub(NAP);
 
-        self.0.monitoring.vitals.lock().record(delay, self.0.locking.lost_sessions(), time::now());
+        self.node.monitoring.vitals.lock().record(delay, self.node.locking.lost_sessions(), time::now());
+
+        if self.short_until.take_if(|until| time::now() >= *until).is_some() {
+            let node = Arc::clone(&self.node);
+            // The state disk may hang.
+            tokio::task::spawn_blocking(move || short_runs::clear(&*node.fs, &node.config.node.state_dir));
+        }
         Ok(Next::OnTrigger)
     }
 }

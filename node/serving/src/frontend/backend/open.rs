@@ -266,7 +266,13 @@ impl Services {
 
     async fn open_to_read(&self, record: &UserRecord) -> Result<Arc<Account>, LoginFailed> {
         self.router.confirm_read().await;
-        self.open(record, Purpose::Client).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))
+        let opened = self.open(record, Purpose::Client).await;
+        let opened = opened.map_err(|error| LoginFailed::Unavailable(error.to_string()));
+
+        if opened.is_ok() || !self.router.is_moving_or_remote(account_id(&record.account)) {
+            self.metrics.deferrals.record_opening(record.user.as_str(), &ClientOutcome::of(&opened));
+        }
+        opened
     }
 }
 

@@ -31,17 +31,17 @@ fn logs_in(nodes: &Nodes, id: usize, number: usize) -> bool {
 #[test]
 fn a_node_steps_aside_if_it_defers_the_users_whom_the_others_serve() {
     let mut nodes = Nodes::prepare(3, 3, USERS);
-    let program = nodes.path("after-login");
-    std::fs::write(&program, "#!/bin/sh\n[ \"$(cat \"$1\")\" = sound ] || exit 75\n").unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let program = |nodes: &Nodes, id| nodes.path(&format!("after-login-{id}"));
     for id in nodes.ids() {
-        let state = nodes.path(&format!("state-of-{id}"));
-        std::fs::write(&state, "sound").unwrap();
-        nodes.configure(id, 3, &format!("[[auth.post_login]]\ncommand = [{program:?}, {state:?}]\n"));
+        let program = program(&nodes, id);
+        std::fs::write(&program, "#!/bin/sh\nexec \"$@\"\n").unwrap();
+        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        nodes.configure(id, 3, &format!("[[auth.post_login]]\ncommand = [{program:?}]\n"));
     }
     nodes.start_all();
+    assert!(logs_in(&nodes, 3, 0));
 
-    std::fs::write(nodes.path("state-of-3"), "broken").unwrap();
+    std::fs::write(program(&nodes, 3), "#!/bin/missing\n").unwrap();
     wait_until_aside(&nodes, 3, "most logins fail there", || {
         for number in 0..USERS {
             assert!(!logs_in(&nodes, 3, number));

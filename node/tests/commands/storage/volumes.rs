@@ -226,7 +226,8 @@ fn a_full_root_refuses_only_its_own_users() {
     node.start_again();
     fsync_count::deliver(&node, &[ADA, GRACE], 1);
 
-    shell(&node, "fallocate -l 64600k mail/filler");
+    eventually("the root has a ballast", || mounts.has("root/.roost/ballast").then_some(()));
+    shell(&node, "fallocate -l $(($(df -k --output=avail mail/ | tail -1) - 900))k mail/filler");
     wait_for_verdict(&node, "the mail volume is full");
     assert!(node.deliver_to(GRACE, "refused").starts_with("452"));
     fsync_count::deliver(&node, &[ADA], 4000);

@@ -32,6 +32,7 @@ mod provider;
 mod results;
 mod run;
 mod servers;
+mod slow_calls;
 mod storage;
 mod stores;
 mod subject;
@@ -205,6 +206,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if only == jmap::NAME {
         return jmap::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
     }
+    if only == slow_calls::NAME {
+        return slow_calls::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
+    }
     if only == storage::NAME {
         return storage::measure(Stores::open(&arguments.data)?.path());
     }
@@ -268,6 +272,7 @@ fn list_loads(scale: Scale) {
     println!("{:<18} {}", backup::NAME, backup::ABOUT);
     println!("{:<18} {}", life_cycle::NAME, life_cycle::ABOUT);
     println!("{:<18} {}", storage::NAME, storage::ABOUT);
+    println!("{:<18} {}", slow_calls::NAME, slow_calls::ABOUT);
     println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
     println!("{:<18} {}", bystanders::NAME, bystanders::ABOUT);
     println!("{:<18} {}", bystanders::logins::NAME, bystanders::logins::ABOUT);

@@ -2,12 +2,13 @@
 //!
 //! The messages are too small for a comparison of sizes, so the files are searched for their texts. That leaves out an
 //! encrypted site. An mdbox file is not rewritten for so little, so it may stay while it has any mail that is kept.
+//! A dbox file stays until the clock has passed its number, which runs ahead while more than one file a second is made.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
 use testkit::wait;
@@ -23,6 +24,8 @@ use crate::site::node::faketime;
 
 /// Longer than removed mail and deleted accounts stay, and less than what Roost and S3 take for a wrong clock.
 pub(super) const LATER_S: u32 = 720;
+/// How long a body stays after its removal.
+const READERS_S: u32 = 300;
 pub(super) const KEEP_DELETED: &str = "600s";
 /// Until a run is this old, no deleted account expires during an action.
 pub(super) const UNDELETE_WITHIN: Duration = Duration::from_secs(420);
@@ -35,23 +38,28 @@ pub(super) fn check(run: &mut Run) -> Result<()> {
 
     run.audit_and_pause()?;
     run.sites.iter().try_for_each(remove_copies)?;
+    let purged_below = UNIX_EPOCH.elapsed()?.as_secs() + u64::from(LATER_S - READERS_S);
     purge_later(run)?;
 
     for site in run.sites.iter().filter(|site| !site.settings.is_encrypted) {
         let kept = run.export_all(site)?;
 
         // Deleted accounts expire in the background.
-        let is_tidy = || surplus(run, site, &kept).is_ok_and(|surplus| surplus.is_empty()).then_some(());
+        let surplus = || surplus(run, site, &kept, purged_below);
+        let is_tidy = || surplus().is_ok_and(|surplus| surplus.is_empty()).then_some(());
         if wait::until_every(POLL_INTERVAL, PATIENCE, is_tidy).is_none() {
-            bail!("space: {} still stores {}", site.name(), surplus(run, site, &kept)?.join("; "));
+            bail!("space: {} still stores {}", site.name(), surplus()?.join("; "));
         }
     }
     Ok(())
 }
 
 /// Describes the messages that should have left the site.
-fn surplus(run: &Run, site: &Site, kept: &Exports) -> Result<Vec<String>> {
-    let unused = stored(site)?.into_iter().filter(|file| !file.iter().any(|id| kept.contains(*id)));
+fn surplus(run: &Run, site: &Site, kept: &Exports, purged_below: u64) -> Result<Vec<String>> {
+    let due =
+        stored(site)?.into_iter().filter(|file| file.dbox_number.is_none_or(|number| number < purged_below));
+    let unused =
+        due.map(|file| file.messages).filter(|messages| !messages.iter().any(|id| kept.contains(*id)));
 
     let model = run.model();
     let is_due = |id: &MessageId| {
@@ -79,8 +87,12 @@ fn purge_later(run: &mut Run) -> Result<()> {
     run.sites.iter().try_for_each(|site| site.roost("purge -A").map(drop))
 }
 
-/// The messages in each file.
-fn stored(site: &Site) -> Result<Vec<BTreeSet<MessageId>>> {
+struct StoredFile {
+    dbox_number: Option<u64>,
+    messages: BTreeSet<MessageId>,
+}
+
+fn stored(site: &Site) -> Result<Vec<StoredFile>> {
     let held = held_on_other_volumes(site);
     let mut found = Vec::new();
     for volume in site.mail_volumes() {
@@ -110,7 +122,7 @@ fn held_on_other_volumes(site: &Site) -> Vec<OsString> {
 }
 
 /// Skips the directories in `held`, and the files that vanish meanwhile.
-fn search(directory: &Path, held: &[OsString], found: &mut Vec<BTreeSet<MessageId>>) -> Result<()> {
+fn search(directory: &Path, held: &[OsString], found: &mut Vec<StoredFile>) -> Result<()> {
     for entry in fs::read_dir(directory).into_iter().flatten() {
         let path = entry?.path();
         if path.is_dir() && !stays_longer(&path) && !held.iter().any(|name| path.ends_with(name)) {
@@ -118,8 +130,14 @@ fn search(directory: &Path, held: &[OsString], found: &mut Vec<BTreeSet<MessageI
         } else if let Ok(content) = fs::read(&path) {
             let content = String::from_utf8_lossy(&content);
             let numbers = content.split(TEXT_PREFIX).skip(1).filter_map(|rest| rest.split_once('.'));
-            found.push(numbers.filter_map(|(number, _)| number.parse().ok()).collect());
+            let messages = numbers.filter_map(|(number, _)| number.parse().ok()).collect();
+            found.push(StoredFile { dbox_number: dbox_number(&path), messages });
         }
     }
     Ok(())
+}
+
+fn dbox_number(path: &Path) -> Option<u64> {
+    let name = path.file_name()?.to_str()?;
+    name.strip_prefix("u.").or_else(|| name.strip_prefix("m."))?.parse().ok()
 }

@@ -136,6 +136,11 @@ impl ListAccounts {
 
 impl AccountEntry {
     async fn named(context: &AdminContext, name: &str) -> Result<Self, AdminError> {
+        // Another node may just have moved the account. While the volume fails, this node's copy must do.
+        if context.running.balances {
+            let _ = context.running.services.lifecycle.refresh_catalog().await;
+        }
+
         let record = context.find_user(name).await?;
         let found = context.running.services.auth.lookup(record.user.as_str()).await;
         let has_user = found.ok().map(|found| found.is_some_and(|found| found.account == record.account));

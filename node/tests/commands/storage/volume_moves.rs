@@ -131,8 +131,14 @@ fn an_account_moves_through_any_node_and_keeps_replicating() {
     let mut count = 1;
     for (node, home) in a.nodes.iter().zip(["w/ada", "v/ada", "v/other"]) {
         name_home(home);
-        count +=
-            repeat_during(deliver, || drop(node.insist(&format!("account relocate {ADA}")).unwrap())).len();
+        let relocate = || {
+            node.insist(&format!("account relocate {ADA}")).unwrap();
+            for asked in &a.nodes {
+                let listed = asked.insist(&format!("account list {ADA}")).unwrap();
+                assert_eq!(listed[0]["places"][0]["path"], mounts.path(home), "at {}", asked.name());
+            }
+        };
+        count += repeat_during(deliver, relocate).len();
         assert!(mounts.has(&format!("{home}/.roost")));
     }
     for site in [&a, &b] {

@@ -9,10 +9,12 @@ use crate::lab::{Export, MOUNT_POINT, SERVER};
 
 /// Timeout for a command in a guest.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Fills the disk completely with files of decreasing size. Space that other processes free afterwards stays
-/// free.
-const FILL: &str = "n=0; for size in 64M 8M 1M 64K 4K; do while fallocate -l $size /srv/disk/filler.$n 2>/dev/null; \
-                    do n=$((n+1)); done; done; cat /dev/zero > /srv/disk/filler.end 2>/dev/null || true; sync";
+/// Fills the disk completely with files of decreasing size. The small ones are limited in number, because a node may
+/// release its ballast meanwhile, and thousands of processes take a guest minutes.
+const FILL: &str = "n=0; fill() { n=$((n+1)); fallocate -l $1 /srv/disk/filler.$n 2>/dev/null; }; \
+                    while fill 64M; do :; done; \
+                    for size in 8M 1M 64K 4K; do for _ in $(seq 16); do fill $size || break; done; done; \
+                    cat /dev/zero > /srv/disk/filler.end 2>/dev/null || true; sync";
 const FREE: &str = "rm -f /srv/disk/filler.*; sync";
 
 impl Lane<'_> {

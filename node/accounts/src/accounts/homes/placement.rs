@@ -83,6 +83,10 @@ impl Account {
             && let Some(recorded) = entry.stored().map(|placement| directory.absolute(&placement.home))
             && directory.journal_in(&recorded)? == Some(self.id)
         {
+            // A former owner has made the journal since this node looked, so the account is opened anew.
+            if directory.is_same(&recorded, home.home()) {
+                return Err(AccountError::Moved);
+            }
             return Err(AccountError::StoredElsewhere { recorded, wanted: home.home().to_owned() });
         }
         Ok(entry)

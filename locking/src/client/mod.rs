@@ -101,6 +101,8 @@ pub struct Options {
     /// How long existing client sessions may keep reading the last committed state after the lease expires,
     /// while the site has no majority. Zero disables these reads.
     pub frozen_read_max: Duration,
+    /// Gets the voters that do not answer, while the start waits for a majority.
+    pub missing_voters: watch::Sender<Vec<u8>>,
 }
 
 impl Options {
@@ -125,6 +127,7 @@ impl Options {
             ballast: false,
             may_reinitialize: true,
             frozen_read_max: Duration::ZERO,
+            missing_voters: watch::Sender::default(),
         }
     }
 
@@ -144,6 +147,7 @@ impl Options {
             peers: self.peers,
             ballast: self.ballast,
             may_reinitialize: self.may_reinitialize,
+            missing_voters: self.missing_voters,
         }
     }
 }

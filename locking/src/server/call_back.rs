@@ -1,4 +1,4 @@
-//! Finds out whether the other nodes can call this one.
+//! Finds out which voters answer this node, and whether they can call it.
 
 use std::time::Duration;
 
@@ -11,6 +11,14 @@ use crate::peer::message::node_of;
 impl Voter {
     pub(crate) fn since_last_call(&self) -> Duration {
         self.handler.as_ref().map_or(Duration::ZERO, |handler| handler.since_last_call())
+    }
+
+    /// The other voters that do not answer.
+    pub(super) async fn missing_voters(&self) -> Vec<u8> {
+        let (voters, _) = self.core.roles();
+        let others = voters.into_iter().map(node_of).filter(|voter| *voter != self.core.node);
+        let probe = |voter| async move { self.core.probe_node(voter).await.is_none().then_some(voter) };
+        futures::future::join_all(others.map(probe)).await.into_iter().flatten().collect()
     }
 
     /// Whether a majority of the voters answers this node, and fails to call it back.

@@ -194,6 +194,9 @@ pub(super) async fn verify_with_peers(
         if heard.keys().chain([&node]).filter(votes).count() * 2 > voters.iter().filter(votes).count() {
             return Ok(());
         }
+
+        let missing = others.iter().filter(votes).filter(|voter| !heard.contains_key(voter));
+        options.missing_voters.send_replace(missing.copied().collect());
         if Instant::now() >= until {
             tracing::warn!(
                 answered = heard.len(),

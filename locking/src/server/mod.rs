@@ -117,6 +117,8 @@ pub struct VoterOptions {
     pub ballast: bool,
     /// Allows a single node that has lost its state to found a new service, which starts without witnesses.
     pub may_reinitialize: bool,
+    /// Gets the voters that do not answer, while the start waits for a majority.
+    pub missing_voters: tokio::sync::watch::Sender<Vec<u8>>,
 }
 
 impl VoterOptions {
@@ -362,7 +364,8 @@ impl Voter {
         if alone {
             raft.wait_for_recovery(Some(START_MAX)).await.map_err(failed)?;
         }
-        self.confirm_at_start(alone).await?;
+        self.confirm_at_start(options, alone).await?;
+        options.missing_voters.send_replace(Vec::new());
         if self.reader().read(|state| state.config).is_none() {
             self.found(options).await?;
         }
@@ -387,7 +390,7 @@ impl Voter {
 
     /// Registers this store with the leader and waits for a quorum. A single node times out, while a node
     /// with peers waits indefinitely.
-    async fn confirm_at_start(&self, alone: bool) -> Result<(), StartError> {
+    async fn confirm_at_start(&self, options: &VoterOptions, alone: bool) -> Result<(), StartError> {
         let mut said = tokio::time::Instant::now();
         loop {
             let error = match self.core.ask_to_join(PROPOSE_MAX).await {
@@ -418,6 +421,8 @@ impl Voter {
             if alone || self.core.is_stopped() {
                 return Err(failed(error));
             }
+
+            options.missing_voters.send_replace(self.missing_voters().await);
             if said.elapsed() >= WARN_EVERY {
                 said = tokio::time::Instant::now();
                 tracing::warn!(%error, "waiting for a majority of the site's voters");

@@ -13,6 +13,7 @@ use locking::{Locking, NodeStatus, SitePeers};
 use nfs_compat::Fs;
 use rpc::tls::NodeTls;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::admission::Applicant;
 use super::same_tree::{TreeCheck, TreeVerdict};
@@ -34,6 +35,7 @@ pub(super) struct JoiningNode<'a> {
     /// Set if the node may ask to be admitted.
     pub(super) own_address: Option<String>,
     pub(super) history: RunHistory,
+    pub(super) missing_voters: watch::Sender<Vec<u8>>,
     /// Runs the coordination service.
     pub(super) control: Handle,
 }
@@ -55,6 +57,7 @@ impl JoiningNode<'_> {
         if self.history == RunHistory::CrashLoop {
             options.weight = 0;
         }
+        options.missing_voters = self.missing_voters.clone();
         options.mark_records = volume::marks::read_all(&**self.fs, &config.mail.root)?;
         let is_new = startup_check::served_tree_id(&**self.fs, config).is_none();
         let address = self.own_address.clone().filter(|_| is_cluster && is_new);

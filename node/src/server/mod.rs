@@ -277,7 +277,7 @@ impl Node {
         let (acceptor, certificates) =
             tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
         let tokens = Arc::new(http::access::load_tokens(&config, &keys).map_err(Misconfigured::of)?);
-        let startup::EarlyListeners { started, http_addresses, commands } = startup::listen(
+        let startup::EarlyListeners { started, missing_voters, http_addresses, commands } = startup::listen(
             &config,
             admin.context("an edge cannot start as a full node")?,
             deliver,
@@ -306,6 +306,7 @@ impl Node {
             tree: &handlers.tree,
             own_address,
             history,
+            missing_voters,
             control,
         };
         let (locking, claim) = joining.join(ownership.site(&node_tls, &config, &handlers)).await?;

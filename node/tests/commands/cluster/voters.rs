@@ -59,6 +59,27 @@ fn a_running_site_takes_a_limit_and_replaces_a_voter_that_stays_away() {
 }
 
 #[test]
+fn after_a_power_cut_a_node_names_the_voters_that_are_missing() {
+    let mut nodes = Nodes::prepare(4, 4, 1);
+    limit_voters(&nodes, 1..=4);
+    nodes.start_all();
+    let voters = voters(&nodes, 1, &[]);
+    let learner = (1..=4).find(|id| !voters.contains(id)).unwrap();
+    nodes.ids().for_each(|id| nodes.kill(id));
+
+    let missing = format!("waiting for nodes {} and {}:", voters[1], voters[2]);
+    [voters[0], learner].into_iter().for_each(|id| nodes.launch(id));
+    for id in [voters[0], learner] {
+        eventually(&missing, || {
+            nodes.roost_once(id, &["cluster", "status"]).stderr.contains(&missing).then_some(())
+        });
+    }
+
+    nodes.launch(voters[1]);
+    nodes.wait_ready(learner);
+}
+
+#[test]
 #[ignore = "qualify: founds and recovers a site of five"]
 fn a_learner_recovers_a_site_whose_voters_are_gone() {
     let mut nodes = Nodes::prepare(5, 5, 1);

@@ -36,8 +36,8 @@ use crate::time;
 pub(crate) const MAP_UPDATE_WAIT: Duration = Duration::from_secs(2);
 /// Interval between checks for requested handovers if the bucket map does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time limit for a stopping node to hand over its accounts.
-pub const SHUTDOWN_HANDOVER_WAIT: Duration = Duration::from_secs(8);
+/// Time limit for a node to hand over all its accounts.
+const HAND_OVER_ALL_WAIT: Duration = Duration::from_secs(8);
 
 /// Starts the handovers requested in the bucket map.
 pub struct StartHandovers(pub Arc<Services>);
@@ -109,18 +109,24 @@ async fn quiesce_and_transfer(
 }
 
 impl Services {
-    /// Hands every open account to the other nodes before shutdown, spread by weight. Returns the number of
-    /// buckets that remain. Takes at most [`SHUTDOWN_HANDOVER_WAIT`].
-    pub async fn hand_over_all(self: &Arc<Self>) -> usize {
-        let buckets: Vec<u16> = self.registry.buckets().into_iter().collect();
+    /// Hands over the open accounts before shutdown, and from then on each that is asked for. Returns the number of
+    /// buckets that remain.
+    pub async fn hand_over_all(&self) -> usize {
         self.router.departures.all.send_replace(true);
+        self.hand_over_open().await
+    }
+
+    /// Hands every open account to the other nodes, spread by weight. Returns the number of buckets that remain. Takes
+    /// at most [`HAND_OVER_ALL_WAIT`].
+    pub async fn hand_over_open(&self) -> usize {
         if self.router.handover_targets().is_empty() {
             return 0;
         }
-        let away = stream::iter(buckets)
-            .for_each_concurrent(CONCURRENT_MAX, |bucket| self.wait_for_handover(any_account(bucket)));
+
+        let buckets: Vec<u16> = self.registry.buckets().into_iter().collect();
+        let away = stream::iter(buckets).for_each_concurrent(CONCURRENT_MAX, |bucket| self.hand_over(bucket));
         // Any remaining buckets become free when this node's coordination session closes.
-        let _ = tokio::time::timeout(SHUTDOWN_HANDOVER_WAIT, away).await;
+        let _ = tokio::time::timeout(HAND_OVER_ALL_WAIT, away).await;
         self.registry.buckets().len()
     }
 
@@ -148,7 +154,15 @@ impl Services {
     /// node first hands the account over, so that the request goes to the new owner.
     pub async fn wait_for_handover(&self, account: AccountId) {
         let bucket = account.bucket();
-        if *self.router.departures.all.borrow() && self.router.owner(account) == OwnerNode::Local {
+        if *self.router.departures.all.borrow() {
+            self.hand_over(bucket).await;
+        } else {
+            self.router.departures.wait_for_handover(bucket).await;
+        }
+    }
+
+    async fn hand_over(&self, bucket: u16) {
+        if self.router.owner(any_account(bucket)) == OwnerNode::Local {
             self.request_handover(bucket).await;
         }
         self.router.departures.wait_for_handover(bucket).await;

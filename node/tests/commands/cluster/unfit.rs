@@ -1,10 +1,12 @@
-//! A node that defers its users, or keeps crashing, leaves the accounts to the others.
+//! A node that defers its users, is slow or keeps crashing leaves the accounts to the others.
 
 use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::fixtures::node::{converse, eventually};
+use crate::fixtures::node::{TIMEOUT, converse, eventually};
 use crate::fixtures::nodes::{Nodes, user};
 
 const USERS: usize = 6;
@@ -70,4 +72,42 @@ fn a_node_in_a_crash_loop_takes_no_accounts() {
     assert_ne!(restart(&mut nodes, Nodes::kill), Value::Null);
     wait_until_aside(&nodes, 3, "keeps crashing", || {});
     assert!(logs_in(&nodes, 3, 0));
+}
+
+#[test]
+fn a_slow_node_hands_over_its_open_accounts_with_their_sessions() {
+    let nodes = Nodes::start(1);
+    nodes.move_account(&user(0), 3);
+    let mut session = nodes.connect(1, "imap").unwrap();
+    session.request(&format!("a LOGIN {} secret", user(0)), "a OK ");
+    session.request("b SELECT INBOX", "b OK ");
+
+    let starve = || {
+        nodes.signal(3, Signal::SIGSTOP);
+        std::thread::sleep(Duration::from_millis(600));
+        nodes.signal(3, Signal::SIGCONT);
+        nodes.log(3).contains("for a processor").then_some(())
+    };
+    testkit::wait::until_every(Duration::from_millis(50), TIMEOUT, starve).expect("the node steps aside");
+
+    eventually("the node has no buckets", || (member(&nodes, 3)["buckets"] == 0).then_some(()));
+    let log = nodes.log(3);
+    assert!(
+        log.split_once("for a processor").unwrap().1.contains("accounts have moved to another node"),
+        "{log}"
+    );
+    session.request("c NOOP", "c OK ");
+}
+
+#[test]
+fn a_node_that_loses_its_lease_twice_within_a_minute_waits() {
+    let mut nodes = Nodes::start(1);
+    for _ in 0..2 {
+        eventually("the node has buckets", || (member(&nodes, 3)["buckets"] != 0).then_some(()));
+        nodes.signal(3, Signal::SIGSTOP);
+        eventually("its lease has ended", || (member(&nodes, 3)["buckets"] == 0).then_some(()));
+        nodes.signal(3, Signal::SIGCONT);
+        nodes.wait_ready(3);
+    }
+    wait_until_aside(&nodes, 3, "keeps losing touch", || {});
 }

@@ -6,7 +6,8 @@
 //! Invariants:
 //! - If all nodes share a trouble, nothing moves.
 //! - A node without trouble asks nobody.
-//! - Work in progress is abandoned. Its epoch has ended, so it is harmless however late it completes (L-FN1).
+//! - A node that is only slow first hands its open accounts over, so that their sessions go on.
+//! - Any other work in progress is abandoned. Its epoch has ended, so it is harmless however late it completes (L-FN1).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,6 +47,8 @@ pub struct StepAsideWhileUnfit {
     context: AdminContext,
     /// The subjects that had trouble at the last step.
     troubled: Vec<String>,
+    /// Whether one of them made this node refuse users.
+    refuses_users: bool,
     last_step: Instant,
     /// True until the site has recorded that this node gave up its buckets.
     owes_buckets: bool,
@@ -54,7 +57,13 @@ pub struct StepAsideWhileUnfit {
 impl StepAsideWhileUnfit {
     pub fn new(running: Arc<NodeContext>) -> Self {
         let context = AdminContext::in_process(running);
-        Self { context, troubled: Vec::new(), last_step: time::now(), owes_buckets: false }
+        Self {
+            context,
+            troubled: Vec::new(),
+            refuses_users: false,
+            last_step: time::now(),
+            owes_buckets: false,
+        }
     }
 
     async fn compare(&mut self) -> Comparison {
@@ -76,9 +85,17 @@ impl StepAsideWhileUnfit {
         let (own, replies) =
             tokio::join!(running.test_fitness(&operation.test), self.context.ask_other_nodes(&operation));
         self.troubled = own.troubled();
+        self.refuses_users = own.has_failure();
 
         let others: Vec<Fitness> = replies.into_iter().filter_map(|reply| reply.result.ok()).collect();
         Comparison::of(&own, &others)
+    }
+
+    async fn hand_over_sessions(&self) {
+        let running = &self.context.running;
+        running.locking.set_weight(0);
+        running.locking.step_down().await;
+        running.services.hand_over_open().await;
     }
 
     async fn give_up_buckets(&mut self) {
@@ -116,6 +133,9 @@ impl Job for StepAsideWhileUnfit {
         match change {
             Some(Change::StepAside(Unfitness { why, next_step })) => {
                 tracing::error!("this node hands its accounts to the others, because {why}. {next_step}");
+                if !self.refuses_users {
+                    self.hand_over_sessions().await;
+                }
                 self.owes_buckets = true;
             }
             Some(Change::Return) => {

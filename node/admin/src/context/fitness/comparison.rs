@@ -52,6 +52,10 @@ impl Fitness {
         troubled.map(|(subject, _)| subject.clone()).collect()
     }
 
+    pub(crate) fn has_failure(&self) -> bool {
+        self.checks.values().any(|check| matches!(check, Check::Fails(_)))
+    }
+
     /// The trouble that `other` does not have, if that node would serve all of this one's users at least as well.
     pub(super) fn outdone_by(&self, other: &Self) -> Option<&Unfitness> {
         let mut failure = None;

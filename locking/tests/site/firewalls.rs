@@ -24,7 +24,9 @@ async fn the_others_take_over(role: Role, firewall: fn(&SimPeerNetwork, u8), gro
     eventually("the node withdraws", || cluster.node(hidden).is_unreachable().then_some(())).await;
     cluster.leader(&[hidden]).await;
     let has_session = || heir.session_of(NodeId(hidden)).is_some();
-    eventually("its session ends", || (!has_session()).then_some(())).await;
+    // It may have opened a session just before it withdrew, which the heir has not seen yet.
+    let has_ended = || !cluster.node(hidden).may_read() && !has_session();
+    eventually("its session ends", || has_ended().then_some(())).await;
 
     let epoch = granted(heir, 5).await;
     heir.witness(5, epoch, SUBKEY, value("v"), 1).await.expect("the site commits");

@@ -473,10 +473,14 @@ impl Owner {
 
     pub(crate) fn commit_merge(&mut self, now: Now) -> Result<(), Refused> {
         self.restore_revived(now);
+        // The merge may revive such a mailbox, whose directory must be back before it can be synced.
+        let is_deleted = |id: &MailboxId| self.snapshot.mailboxes.by_id(*id).is_none();
+        let has_deleted_unsynced = self.image.writeback.unsynced.iter().any(is_deleted);
         self.publish();
+
         // A checkpoint stores no pending file moves. New directories wait for the commit if they can, because after a
         // crash they would be adopted as new mailboxes, with new UIDVALIDITY values.
-        if self.image.writeback.has_file_moves() {
+        if has_deleted_unsynced || self.image.writeback.has_file_moves() {
             self.apply_writeback(now);
         }
 

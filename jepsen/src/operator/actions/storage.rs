@@ -42,6 +42,7 @@ pub(super) fn replace_key(run: &mut Run) -> Result<Step> {
     }
     run.wait_for_pending_site()?;
 
+    let has_kept_accounts = run.model().people.iter().any(|person| person.can_return);
     let site = &mut run.sites[site];
     site.stop()?;
     site.note("add a key, and encrypt with it");
@@ -49,6 +50,9 @@ pub(super) fn replace_key(run: &mut Run) -> Result<Step> {
     site.start()?;
 
     site.roost(&format!("convert -A --to {}", site.settings.format))?;
+    if has_kept_accounts {
+        return Ok(Step::Taken);
+    }
 
     site.stop()?;
     site.note("remove the old keys");

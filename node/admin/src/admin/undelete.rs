@@ -239,9 +239,13 @@ impl Undelete<'_> {
     ) -> Result<Arc<DeletedAccount>, AdminError> {
         let reading = Arc::clone(account);
         let kept = remains.clone();
-        let read = self.blocking(move || reading.files().read_deleted(&kept)).await?;
+        let read = self.blocking(move || -> Result<_, AccountError> {
+            let deleted = reading.files().read_deleted(&kept)?;
+            deleted.as_ref().map(DeletedAccount::check_available).transpose()?;
+            Ok(deleted)
+        });
 
-        let why = match read {
+        let why = match read.await? {
             Ok(Some(deleted)) => return Ok(Arc::new(deleted)),
             Ok(None) => "they have no journal".to_owned(),
             Err(error) => error.to_string(),

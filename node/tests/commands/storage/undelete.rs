@@ -62,6 +62,26 @@ fn an_account_returns_whole_although_its_user_has_logged_in_since() {
 }
 
 #[test]
+fn an_account_stays_deleted_while_its_key_is_missing() {
+    for format in ["maildir", "mdbox", "sdbox"] {
+        let mut node = Node::start();
+        let [old, new] = ["old", "new"].map(|name| encryption_keys(&node.path(name), P256));
+        node.restart_with("[listen]", &format!("{KEEP}\n{old}\n[listen]"));
+        fill(&imap(&node));
+        node.roost(&["convert", ADA, "--to", format]).ok();
+        delete(&node, ADA);
+
+        node.restart_with(&old, &new);
+        let refusal = node.roost(&["account", "undelete", ADA]).fails(65);
+        assert!(refusal.contains("add that key to mail.encryption.private_keys"), "{format}: {refusal}");
+
+        node.restart_with(&new, &old);
+        undelete(&node, ADA);
+        node.roost(&["verify", ADA]).ok();
+    }
+}
+
+#[test]
 fn the_mail_returns_from_all_places_with_its_uids() {
     for layout in ALL {
         let node = layout.start(KEEP);

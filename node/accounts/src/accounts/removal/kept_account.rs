@@ -14,6 +14,7 @@ use nfs_compat::{File, Fs, IfPresent as _, Result};
 use serde::{Deserialize, Serialize};
 use store::bucket::{Bucket, Upload};
 use store::dovecot::Guids;
+use store::format::dbox::is_unmounted;
 
 use super::aside::{Remains, RemainsKind};
 use super::moved_files::MovedFiles;
@@ -35,6 +36,19 @@ pub struct DeletedAccount {
     pub mail: OfflineAccount,
     /// As [`Guids::read_lines`] returns them.
     pub guids: Arc<[u8]>,
+}
+
+impl DeletedAccount {
+    /// Fails if a key or a volume is missing. A conversion skips deleted accounts, so they can need a former key.
+    pub fn check_available(&self) -> Result<()> {
+        for (_, view) in self.mail.snapshot.mailboxes.views() {
+            let oldest = view.iter().next().map(|message| self.mail.open(view.id, &message));
+            if let Some(error) = oldest.and_then(Result::err).filter(is_unmounted) {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Remains {

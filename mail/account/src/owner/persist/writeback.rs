@@ -24,7 +24,7 @@ use crate::owner::persist::stale_renames::STALE_WRITE_US;
 use crate::owner::persist::sweep::SweepSchedule;
 use crate::owner::state::error::ImageError;
 use crate::owner::state::paging::CheckpointAuthor;
-use crate::owner::state::writeback_queue::{FlagState, ListEnd, PendingPlacement};
+use crate::owner::state::writeback_queue::{FileInMailbox, FlagState, ListEnd, PendingPlacement};
 use crate::snapshot::MailboxView;
 
 /// A record count that no account reaches. It forces an immediate checkpoint.
@@ -359,6 +359,7 @@ impl Owner {
             // A deleted mailbox's directory is retired as a whole.
             let is_listed = self.setup.format.is_listed(&departed.base);
             if is_listed && !self.mailbox_exists(departed.mailbox) {
+                self.remember_retired(now, departed);
                 continue;
             }
             // The message is retained and may be restored.
@@ -374,11 +375,16 @@ impl Owner {
                 Ok(()) | Err(_) => {
                     self.note_body_moved(&departed.base, None);
                     self.image.writeback.unsynced.insert(departed.mailbox);
-                    if self.is_shared() && entry_in(&departed.base).is_none() {
-                        self.image.writeback.note_retired(departed, now.unix_us);
-                    }
+                    self.remember_retired(now, departed);
                 }
             }
+        }
+    }
+
+    /// A stale owner can move a file back. Only a name that Roost has made shows that its message was removed.
+    fn remember_retired(&mut self, now: Now, departed: FileInMailbox) {
+        if self.is_shared() && entry_in(&departed.base).is_none() {
+            self.image.writeback.note_retired(departed, now.unix_us);
         }
     }
 

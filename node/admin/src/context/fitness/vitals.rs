@@ -53,11 +53,14 @@ impl Vitals {
         self.delays.push_front(delay);
         self.delays.truncate(NAPS);
 
-        if std::mem::replace(&mut self.lost_sessions, lost_sessions) < lost_sessions
-            && self.last_loss.replace(now).is_some_and(|before| now < before + RELAPSE_WITHIN)
-        {
-            let why = "it keeps losing touch with the other nodes".to_owned();
-            self.note_flapping(Unfitness { why, next_step: "Check that node's network.".to_owned() }, now);
+        for _ in std::mem::replace(&mut self.lost_sessions, lost_sessions)..lost_sessions {
+            if self.last_loss.replace(now).is_some_and(|before| now < before + RELAPSE_WITHIN) {
+                let why = "it keeps losing touch with the other nodes".to_owned();
+                self.note_flapping(
+                    Unfitness { why, next_step: "Check that node's network.".to_owned() },
+                    now,
+                );
+            }
         }
     }
 
@@ -158,5 +161,8 @@ mod tests {
         vitals.record(Duration::ZERO, 3, at(90));
         assert_eq!(troubled(&vitals, at(119)), ["lease"]);
         assert!(troubled(&vitals, at(120)).is_empty());
+
+        vitals.record(Duration::ZERO, 5, at(200));
+        assert_eq!(troubled(&vitals, at(200)), ["lease"], "both losses fall between two measurements");
     }
 }

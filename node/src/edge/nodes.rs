@@ -95,10 +95,10 @@ async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
             .map_err(io::Error::from)
             .flatten();
 
-        *node.is_ready.lock() = reply.as_ref().ok().map(|(_, offer)| offer.is_ready);
         if reply.is_ok() {
             node.spare.close_old();
         } else {
+            *node.is_ready.lock() = None;
             node.spare.close_all();
         }
 
@@ -113,7 +113,11 @@ async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
                 {
                     *edge.nodes.owners.write() = (Some(offer.version), owners);
                 }
+
+                // A client that comes once the edge is ready must be offered the mechanisms.
+                let is_ready = offer.is_ready;
                 *edge.nodes.offer.write() = offer;
+                *node.is_ready.lock() = Some(is_ready);
                 edge.nodes.connected.notify_one();
             }
             Err(error) if !std::mem::replace(&mut is_logged, true) => {

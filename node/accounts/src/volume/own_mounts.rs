@@ -14,8 +14,8 @@ use nfs_compat::{Error, Fs, IfPresent as _, Result, publish};
 use parking_lot::RwLock;
 use store::location::claim_name;
 
-/// A directory with one of these is a home or a store, and no bare mount point.
-const SIGNS_OF_USE: [&str; 4] = [".roost", "roost-mailbox", "storage", "mailboxes"];
+/// A directory with one of these is a home, a store or a volume, and no bare mount point.
+const SIGNS_OF_USE: [&str; 5] = [".roost", "roost-mailbox", "storage", "mailboxes", super::marker::DIRECTORY];
 
 /// Paths must be absolute and free of symbolic links. All methods block.
 pub(super) struct OwnMounts {
@@ -86,5 +86,26 @@ impl OwnMounts {
             Err(error) if error.is_not_found() => Ok(false),
             removed => removed.and_then(|()| self.fs.sync_dir(&self.notes)).map(|()| true),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nfs_compat::SimFs;
+
+    use super::*;
+
+    /// A store around a home has no sign of its own after a conversion, and `roost volume forget` refuses a volume in use.
+    #[test]
+    fn a_former_mount_with_a_volume_marker_is_in_use() {
+        let fs = Arc::new(SimFs::new(0));
+        let place = Path::new("/mail/ada");
+        fs.create_dir_all(place).unwrap();
+        let own_mounts = OwnMounts::open(fs.clone(), Path::new("/mail")).unwrap();
+        own_mounts.note(place).unwrap();
+        assert!(own_mounts.check(&MountTable::default(), &*fs, place).is_err());
+
+        fs.create_dir(&place.join(".roost-volume")).unwrap();
+        own_mounts.check(&MountTable::default(), &*fs, place).unwrap();
     }
 }

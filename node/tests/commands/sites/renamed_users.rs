@@ -56,6 +56,28 @@ fn replication_and_its_mode_last_through_renames_at_both_sites_and_end_with_the_
 }
 
 #[test]
+fn a_site_that_never_saw_a_renamed_user_asks_to_free_the_home_for_the_next_one() {
+    let Pair { a, mut b, _pki } = pair([("", ""); 2]);
+    deliver(&a, ADA, "first");
+    await_count(&b, ADA, 1);
+    b.stop();
+
+    a.roost(&["account", "rename", ADA, BYRON]).ok();
+    set_users([&a, &b], &[BYRON]);
+    deliver(&a, BYRON, "second");
+    a.roost(&["account", "relocate", "-A"]).ok();
+    set_users([&a, &b], &[ADA]);
+    deliver(&a, ADA, "for the next user");
+
+    b.start_again();
+    let advice = "roost account relocate -A";
+    eventually(advice, || b.roost(&["check"]).stdout.contains(advice).then_some(()));
+    b.roost(&["account", "relocate", "-A"]).ok();
+    a.roost(&["replication", "retry", ADA]);
+    await_count(&b, ADA, 1);
+}
+
+#[test]
 fn a_standby_gets_the_mail_of_a_renamed_domain_and_of_an_account_that_is_renamed_into_it() {
     let shared = "users = ['*@example.org']\n";
     let Pair { a, b, _pki } = pair([("", shared), ("standby = true\n", shared)]);

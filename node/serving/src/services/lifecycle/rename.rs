@@ -7,7 +7,9 @@ use std::collections::HashMap;
 
 use account::handle::AccountHandle as _;
 use auth::{UserName, UserRecord};
-use catalog::{AccountRecord, AccountRef, DeletionCause, Entry, NameConflict, NamingCause, Placement};
+use catalog::{
+    AccountRecord, AccountRef, DeletionCause, Entry, InterimMail, NameConflict, NamingCause, Placement,
+};
 use futures::future::BoxFuture;
 use model::user::account_id;
 use replication::AUDIT;
@@ -77,8 +79,13 @@ impl Lifecycle {
 
     /// Whether a place that has not followed its rename needs an operator. Until then, the user database may lack the name.
     pub(super) fn is_move_overdue(&self, entry: &Entry) -> bool {
+        // The former name's next user may need that place.
+        let mark_of = |key| self.directory.catalog.read().entry(key).record.interim_mail();
+        let has_next_user = entry.record.successor_keys().any(|key| mark_of(key) == Some(InterimMail::Mixed));
+
         let renames = self.state.renames.lock();
-        !entry.is_rename_pending()
+        has_next_user
+            || !entry.is_rename_pending()
             || renames.get(&entry.record.key).is_some_and(|watched| !watched.refused.is_empty())
             || !is_recent(&entry.record)
     }

@@ -11,8 +11,8 @@ use crate::hosts::HostNumber;
 use crate::server::user;
 use crate::site::layout::set_voters;
 
-/// Time allowed for an undrain, even if links are cut meanwhile.
-const UNDRAIN_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time allowed for a command that must have its effect, even if links are cut meanwhile.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl Lane<'_> {
     /// Moves random accounts between nodes. Failures are only recorded, because no node may be reachable.
@@ -38,9 +38,9 @@ impl Lane<'_> {
         self.site.fault(&format!("drain: {}", summarize(&output)), &[host], Once);
         self.sleep_between(2_000, 15_000);
         // Undrain even if the drain command failed, so that the node cannot stay drained.
-        let deadline = Instant::now() + UNDRAIN_TIMEOUT;
+        let deadline = Instant::now() + COMMAND_TIMEOUT;
         let mut last = Ok(String::new());
-        let back = wait::until(UNDRAIN_TIMEOUT, || {
+        let back = wait::until(COMMAND_TIMEOUT, || {
             last = self.site.admin_in_site(host, &["cluster", "undrain", &host.to_string()]);
             (last.is_ok() || Instant::now() > deadline).then_some(())
         });
@@ -69,8 +69,11 @@ impl Lane<'_> {
         self.site.fault(&format!("voters: from {voters:?} to {most}"), &[], Once);
         for node in self.site.nodes() {
             set_voters(&self.site.node(node)?.config(), most)?;
-            // A node that is not running reads the file at its start.
-            let _reloaded = self.site.admin(node, &["config", "reload"]);
+
+            // A node that is not running reads the file at its start. One that is starting has read it already.
+            let reload = || self.site.admin(node, &["config", "reload"]);
+            let is_starting = || reload().is_err_and(|error| format!("{error:#}").contains("is starting"));
+            wait::until(COMMAND_TIMEOUT, || (!is_starting()).then_some(()));
         }
 
         self.sleep_between(0, 1_000);

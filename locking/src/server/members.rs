@@ -36,8 +36,8 @@ pub(crate) const ALIVE_FOR: Duration = Duration::from_secs(3);
 /// How long an operator's change waits for another. The leader's own changes of the voters end sooner.
 const TURN_MAX: Duration = Duration::from_secs(1);
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
-/// Interval between repeated requests to the successor to start an election.
-const TRANSFER_RETRY_EVERY: Duration = Duration::from_millis(400);
+/// Interval between repeated requests to the successor to start an election. Well below the election timeout.
+const TRANSFER_RETRY_EVERY: Duration = Duration::from_millis(100);
 
 /// The inner error says why the change was refused. The outer error says why this node could not attempt it.
 pub(super) type MemberChangeResult = Result<Result<(), String>, LeaderUnavailable>;
@@ -76,9 +76,12 @@ impl VoterCore {
                 self.apply_committed().await?;
                 self.remove(node, |found| found == instance).await
             }
-            MemberChange::TransferLeader { node } => {
-                Ok(self.transfer_leadership(node).await.map_err(|error| error.to_string()))
-            }
+            MemberChange::TransferLeader { node } if node == self.node => Ok(Ok(())),
+            MemberChange::TransferLeader { node } => match self.transfer_after_catch_up(node).await {
+                // A third voter may have won the election. The next leader goes on, or confirms that it is `node`.
+                Ok(()) => Err(LeaderUnavailable::Leader),
+                Err(why) => Ok(Err(why.to_string())),
+            },
             MemberChange::Dead { node } => self.expire_all_of(node).await,
             MemberChange::Drain { node } => self.set_draining(node, true).await,
             MemberChange::Undrain { node } => self.set_draining(node, false).await,
@@ -388,40 +391,41 @@ impl VoterCore {
         VoterReply::Willing
     }
 
+    /// Transfers leadership once `node` has the log. Until then, this voter goes on leading.
+    async fn transfer_after_catch_up(&self, node: u8) -> Result<(), VoterError> {
+        if !self.wait_for_catch_up(self.voter_of(node)?, TRANSFER_MAX).await {
+            return Err(VoterError::TransferTimeout { node, waited: TRANSFER_MAX });
+        }
+        self.transfer_leadership(node).await
+    }
+
+    /// Returns once another voter leads. That is `node`, unless it misses the election.
     pub(super) async fn transfer_leadership(&self, node: u8) -> Result<(), VoterError> {
-        let to = self.roles().0.into_iter().find(|id| node_of(*id) == node);
-        let to = to.ok_or(VoterError::NotVoter { node })?;
+        let to = self.voter_of(node)?;
         if to == self.id {
             return Ok(());
         }
 
         // Only a voter with the whole log can win the election.
         self.pace.hurry();
-        let vote = self.raft.metrics().borrow_watched().vote;
-        self.raft.trigger().transfer_leader(to).await.map_err(VoterError::raft)?;
 
+        // OpenRaft sends each request only once, and holds an open election if the transfer takes too long.
         let leads = async {
-            while !self.wait_for_leader(to).await {
-                // OpenRaft sends its request only once. If it is lost, the first voter to time out would be
-                // elected instead.
-                self.trigger_election(to, vote).await;
-            }
-        };
-        let late = || VoterError::TransferTimeout { node, waited: TRANSFER_MAX };
-        tokio::time::timeout(TRANSFER_MAX, leads).await.map_err(|_| late())
-    }
-
-    /// Waits until `other` is the leader or this voter has stopped. Returns false after a short timeout.
-    async fn wait_for_leader(&self, other: RaftId) -> bool {
-        let mut metrics = self.raft.metrics();
-        let leads = async {
-            while metrics.borrow_watched().current_leader != Some(other) {
-                if metrics.changed().await.is_err() {
-                    return;
+            loop {
+                if self.alive(&[to]).contains(&to) {
+                    self.raft.trigger().transfer_leader(to).await.map_err(VoterError::raft)?;
+                }
+                if self.wait_for_new_leader(self.id, TRANSFER_RETRY_EVERY).await {
+                    return Ok(());
                 }
             }
         };
-        tokio::time::timeout(TRANSFER_RETRY_EVERY, leads).await.is_ok()
+        let late = || VoterError::TransferTimeout { node, waited: TRANSFER_MAX };
+        tokio::time::timeout(TRANSFER_MAX, leads).await.map_err(|_| late())?
+    }
+
+    fn voter_of(&self, node: u8) -> Result<RaftId, VoterError> {
+        self.roles().0.into_iter().find(|id| node_of(*id) == node).ok_or(VoterError::NotVoter { node })
     }
 
     /// Expires all sessions of a node that was declared dead (L-LE4).

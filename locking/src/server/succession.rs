@@ -51,7 +51,7 @@ impl VoterCore {
                 "the leader is dead; starting an election"
             );
             self.trigger_election(heir, vote).await;
-            if self.wait_for_new_leader(dead).await {
+            if self.wait_for_new_leader(dead, ELECTED_MAX).await {
                 return;
             }
         }
@@ -80,7 +80,7 @@ impl VoterCore {
 
     /// Makes a voter start an election as if the leader had requested a transfer. The other voters then vote
     /// even if they heard from the leader recently.
-    pub(super) async fn trigger_election(&self, heir: RaftId, vote: Vote) {
+    async fn trigger_election(&self, heir: RaftId, vote: Vote) {
         let request = TransferLeaderRequest::<TypeConfig>::new(vote, heir, None);
         if heir == self.id {
             if let Err(error) = self.raft.handle_transfer_leader(request).await {
@@ -94,17 +94,16 @@ impl VoterCore {
             .ok();
     }
 
-    /// Waits until this node sees a different leader. Returns false on timeout.
-    async fn wait_for_new_leader(&self, dead: RaftId) -> bool {
+    /// Waits until this node sees a different leader, or has stopped. Returns false on timeout.
+    pub(super) async fn wait_for_new_leader(&self, former: RaftId, within: Duration) -> bool {
         let mut metrics = self.raft.metrics();
         let elected = async {
-            while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == dead) {
+            while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == former) {
                 if metrics.changed().await.is_err() {
-                    return false;
+                    return;
                 }
             }
-            true
         };
-        tokio::time::timeout(ELECTED_MAX, elected).await.unwrap_or(false)
+        tokio::time::timeout(within, elected).await.is_ok()
     }
 }

@@ -97,6 +97,30 @@ fn an_outdated_copy_does_not_become_the_home_while_the_volume_is_away() {
 }
 
 #[test]
+fn a_lookup_from_before_a_move_does_not_take_the_account_back() {
+    for second_place in ["cp -a v/ada w/", "ln -s ../v/ada w/ada"] {
+        let Some(mounts) = Mounts::of(&["v", "w"]) else { return };
+        let node = Node::start();
+        node.set_users(mounts.user(ADA, "v/ada"));
+        deliver(&node, ADA, "old");
+        let mut lmtp = node.connect("lmtp");
+        lmtp.read_until("\r\n");
+        lmtp.request("LHLO mx", "250 ");
+        lmtp.request(&format!("MAIL FROM:<mx@example.net>\r\nRCPT TO:<{ADA}>\r\nDATA"), "354 ");
+
+        shell(&node, &format!("cd {} && {second_place}", mounts.path("")));
+        node.set_users(mounts.user(ADA, "w/ada"));
+        assert_eq!(node.inbox_subjects(ADA), ["old"]);
+        lmtp.request("Subject: late\r\n\r\n.", "250 ");
+
+        let listed = node.roost(&["account", "list"]).ok();
+        assert!(listed.contains(&mounts.path("w/ada")), "{listed}");
+        assert_eq!(node.inbox_subjects(ADA), ["old", "late"]);
+        wait_for_verdict(&node, "OK: well");
+    }
+}
+
+#[test]
 fn two_users_who_get_one_home_keep_their_own_accounts() {
     for shared in ["w/x", "v/ada"] {
         let Some(mounts) = Mounts::of(&["v", "w"]) else { return };

@@ -50,6 +50,13 @@ impl AccountDirectory {
         (placement.home != self.relative(named)).then(|| self.absolute(&placement.home))
     }
 
+    /// Whether the recorded home answers, and has the account's journal. Blocking.
+    pub fn is_in_recorded_home(&self, entry: &Entry) -> bool {
+        entry
+            .stored()
+            .is_some_and(|at| matches!(self.journal_end(entry, &self.absolute(&at.home)), Ok(Some(_))))
+    }
+
     /// Whether the account has a home of its own here, other than `shared`. Its name then leads to no account in that
     /// one, until the operator has merged or deleted it.
     pub(super) fn has_home_apart(&self, entry: &Entry, shared: &Path) -> bool {

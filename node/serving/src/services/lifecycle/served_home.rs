@@ -2,7 +2,7 @@
 //!
 //! The lookup may be older than a move, or may have found the operator's copy ([`crate::accounts::homes::changed_home`]).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -25,12 +25,17 @@ impl Lifecycle {
             return Ok(named);
         }
 
+        let is_outdated = self.is_outdated(user, &named.home).await;
         let directory = Arc::clone(&self.directory);
         let load = directory.load_of(&entry);
         let home = named.home.clone();
         let choose = move || {
             directory.refresh()?;
             let entry = directory.catalog.read().entry(&entry.record.key);
+            if is_outdated && directory.is_in_recorded_home(&entry) {
+                return Ok(HomeChoice::Recorded);
+            }
+
             let choice = directory.choose_home(&entry, &home);
             let is_partial = choice == HomeChoice::EqualCopy && !directory.is_complete_copy(&entry, &home);
             Ok::<_, nfs_compat::Error>(if is_partial { HomeChoice::Recorded } else { choice })
@@ -45,6 +50,15 @@ impl Lifecycle {
             }
         }
         self.recorded_location(user)
+    }
+
+    /// Whether the user database gives another home by now, as it can between RCPT and the end of DATA.
+    async fn is_outdated(&self, user: &UserRecord, named: &Path) -> bool {
+        let present = self.auth.lookup(user.user.as_str()).await.ok().flatten();
+        present.is_some_and(|present| {
+            let is_next = present.extra.get(NEW_HOME_FIELD).is_some_and(|next| Path::new(next) == named);
+            present.account == user.account && present.home != user.home && !is_next
+        })
     }
 
     /// Searches the user database once for each new home.

@@ -196,6 +196,10 @@ impl Services {
         let unavailable = |error: auth::Unavailable| SharedSessionError::NotStarted(error.to_string());
         let record =
             self.auth.lookup(&open.user).await.map_err(unavailable)?.ok_or(SharedSessionError::NoSuchUser)?;
+        if self.lifecycle.is_deleted(&record) && self.sharing.namespace_of(record.user.as_str()).is_none() {
+            return Err(SharedSessionError::NoSuchUser);
+        }
+
         let who = match acting {
             ActingUser::Guest(who) => who,
             ActingUser::Owner(user) => self.acl_identity(user).await.map_err(unavailable)?,

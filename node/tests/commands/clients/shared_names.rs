@@ -90,6 +90,26 @@ fn a_guest_lists_a_shared_mailbox_under_the_present_name_of_its_owner() {
 }
 
 #[test]
+fn a_guest_does_not_bring_back_a_deleted_account() {
+    let node = Node::start();
+    add_users(&node);
+    login(&node, GRACE).request("SETACL INBOX ada lri");
+    let mut ada = login(&node, ADA);
+    wait_until_listed(&mut ada, GRACE);
+    node.roost(&["account", "delete", GRACE, "--yes"]).ok();
+
+    let mailbox = format!("shared/{GRACE}/INBOX");
+    for command in [SELECT.to_owned(), format!("STATUS {mailbox} (MESSAGES)"), format!("GETACL {mailbox}")] {
+        let refusal = login(&node, ADA).try_request(&command).unwrap_err();
+        assert!(refusal.contains("NONEXISTENT"), "{refusal}");
+    }
+    login(&node, HOPPER).request("SETACL INBOX grace lr");
+    assert!(!node.path("mail/example.org/grace").exists());
+
+    wait_until_listed(&mut login(&node, GRACE), HOPPER);
+}
+
+#[test]
 fn a_site_that_has_not_heard_of_a_rename_restricts_the_renamed_user() {
     let Pair { a, b, _pki } = pair([("", ""); 2]);
     for site in [&a, &b] {

@@ -241,7 +241,7 @@ impl Services {
             }
             return Ok((account, user));
         };
-        let account = self.open_to_read(record).await?;
+        let account = self.open_to_read(record, Purpose::Guest).await?;
         account.refresh_users().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         account.ensure_open().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         // Boxed, because every session has a place for this future.
@@ -259,14 +259,14 @@ impl Services {
         if self.sessions.count_of(user, protocol) >= self.sessions_per_user_max {
             return Err(LoginFailed::TooManySessions);
         }
-        let account = self.open_to_read(record).await?;
+        let account = self.open_to_read(record, Purpose::Client).await?;
         *account.shares.groups.lock() = groups_of(&self.login_fields.added_to(record));
         Ok((account, user.to_owned()))
     }
 
-    async fn open_to_read(&self, record: &UserRecord) -> Result<Arc<Account>, LoginFailed> {
+    async fn open_to_read(&self, record: &UserRecord, purpose: Purpose) -> Result<Arc<Account>, LoginFailed> {
         self.router.confirm_read().await;
-        let opened = self.open(record, Purpose::Client).await;
+        let opened = self.open(record, purpose).await;
         let opened = opened.map_err(|error| LoginFailed::Unavailable(error.to_string()));
 
         if opened.is_ok() || !self.router.is_moving_or_remote(account_id(&record.account)) {

@@ -63,8 +63,8 @@ impl OpenAccount {
         let id = model::user::account_id(&record.account);
         let failed =
             |why: String| if services.router.is_moving_or_remote(id) { moved() } else { unavailable(why) };
-        let account =
-            services.open(record, Purpose::Client).await.map_err(|error| failed(error.to_string()))?;
+        let purpose = if visitor.is_some() { Purpose::Guest } else { Purpose::Client };
+        let account = services.open(record, purpose).await.map_err(|error| failed(error.to_string()))?;
         if let Some(visitor) = visitor {
             account.refresh_users().await.map_err(|error| failed(error.to_string()))?;
             account.ensure_open().await.map_err(|error| failed(error.to_string()))?;

@@ -22,6 +22,8 @@ use crate::services::RENAMED;
 pub enum Purpose {
     /// A session or a delivery.
     Client,
+    /// Another user's session. It never brings back a deleted account.
+    Guest,
     /// An operator's command, which also gets an account that is still arriving from a peer site.
     Command,
     /// Work on the account as it is. A new one gets no mailboxes.
@@ -73,7 +75,7 @@ impl Purpose {
         };
 
         match self {
-            Self::Client => Checks {
+            Self::Client | Self::Guest => Checks {
                 of_user: &[UserCheck::CatalogsExchanged, UserCheck::NameInUse],
                 of_account: &[
                     OldHomeIsOwn,
@@ -139,6 +141,12 @@ impl Lifecycle {
         self.directory.catalog.read().entry(&user.account).applied == generation
     }
 
+    /// Whether the user's account was deleted, and no site has begun the next one.
+    pub fn is_deleted(&self, user: &UserRecord) -> bool {
+        let record = self.directory.catalog.read().entry(&user.account).record;
+        record.generation() > 0 && !record.exists()
+    }
+
     fn settled_handle<'a>(
         &'a self,
         user: &'a UserRecord,
@@ -182,7 +190,7 @@ impl Lifecycle {
         mut account: Arc<Account>,
         purpose: Purpose,
     ) -> Result<Arc<Account>, AccountError> {
-        self.check_generation(user, purpose)?;
+        self.check_generation(user, &account, purpose)?;
         if let Err(error) = account.ensure_open().await {
             // Boxed, because every open would otherwise allocate room for these rare steps.
             let is_refilled = error.is_loss() && Box::pin(self.refill_older_home(&account)).await;
@@ -190,7 +198,7 @@ impl Lifecycle {
                 return Err(error);
             }
             account = self.settled_handle(user).await?;
-            self.check_generation(user, purpose)?;
+            self.check_generation(user, &account, purpose)?;
             account.ensure_open().await?;
         }
 
@@ -209,12 +217,18 @@ impl Lifecycle {
     }
 
     /// A deletion that comes after this check retires the handle.
-    fn check_generation(&self, user: &UserRecord, purpose: Purpose) -> Result<(), AccountError> {
-        if let Purpose::Generation(generation) = purpose
-            && !self.has_generation(user, generation)
-        {
-            return Err(AccountError::Deleted);
-        }
-        Ok(())
+    fn check_generation(
+        &self,
+        user: &UserRecord,
+        account: &Account,
+        purpose: Purpose,
+    ) -> Result<(), AccountError> {
+        let is_gone = match purpose {
+            Purpose::Generation(generation) => !self.has_generation(user, generation),
+            // A public namespace has no user who would begin it.
+            Purpose::Guest => self.is_deleted(user) && !account.is_public(),
+            Purpose::Client | Purpose::Command | Purpose::Replica | Purpose::Unopened => false,
+        };
+        if is_gone { Err(AccountError::Deleted) } else { Ok(()) }
     }
 }

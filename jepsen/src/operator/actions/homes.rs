@@ -98,9 +98,14 @@ pub(super) fn hand_back_and_adopt(run: &mut Run) -> Result<Step> {
     };
     // An interrupted export has to be removed first.
     match release() {
-        Err(error) if format!("{error:#}").contains("remove that directory") => release()?,
-        outcome => outcome?,
-    };
+        Err(error) if format!("{error:#}").contains("remove that directory") => drop(release()?),
+        // The restarted node has finished the hand-back by itself.
+        Err(error)
+            if ["after an interruption", "has no account"]
+                .iter()
+                .all(|it| format!("{error:#}").contains(it)) => {}
+        outcome => drop(outcome?),
+    }
     run.model().people[person.id].app_password = None;
 
     run.clients.resume();

@@ -221,6 +221,10 @@ pub enum Maintenance {
     RebuildIndex,
     /// Reclaims the space of removed messages in shared files, a few files at a time.
     Purge,
+    /// Like [`Self::Purge`] on a full volume, after a write to the home has found no space.
+    MakeRoom,
+    /// Commits in this home even without a change, so that no copy of it satisfies the witness any more.
+    OutdateCopies,
     /// Runs the next step of a conversion. Repeat it until the reply says that it has finished.
     Convert(admin::Conversion),
     /// An operator's request about lost or deleted mail.

@@ -391,9 +391,22 @@ impl Owner {
             Maintenance::Flush => self.flush(now),
             Maintenance::RebuildIndex => self.rebuild_index(now),
             Maintenance::Purge => self.purge(now),
+            Maintenance::MakeRoom => self.make_room(now),
+            Maintenance::OutdateCopies => self.outdate_copies(),
             Maintenance::Convert(wanted) => self.convert(now, wanted),
             Maintenance::Restore(wanted) => self.restore(now, wanted),
         }
+    }
+
+    /// An owner's first commit starts a segment. Only another node can have missed that the home has moved.
+    fn outdate_copies(&mut self) -> Result<Reply, Refused> {
+        if self.is_shared()
+            && let Err(failure) = self.log.commit(&[])
+        {
+            self.mark_failed(&failure);
+            return Err(failure.refused());
+        }
+        Ok(Reply::Done)
     }
 
     /// Commits the batch, publishes it, and returns the results of its requests.
@@ -426,7 +439,7 @@ impl Owner {
             self.offer_committed(&batch.records);
             self.note_incarnation_committed(&batch.records);
             self.publish();
-            self.apply_writeback(now);
+            self.apply_writeback_of(now, &batch.records);
             self.cache_encrypted_headers(now, &batch);
         }
         self.update_modseq_map();

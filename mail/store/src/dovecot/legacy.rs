@@ -84,7 +84,8 @@ fn layout_of(fs: &dyn Fs, directory: &Path, is_maildir: bool) -> Result<Layout> 
         match fs.exists(&directory.join(&name).join(own)) {
             Ok(true) => mailboxes.push(name),
             Ok(false) => {}
-            Err(error) if is_broken_path(&error) => {}
+            // A home that is a filesystem of its own has this directory, which only root can read.
+            Err(error) if is_broken_path(&error) || name == "lost+found" => {}
             Err(error) => return Err(error),
         }
     }

@@ -135,7 +135,7 @@ impl AccountOperation for PurgeAccount {
         let mut has_waited = false;
         loop {
             let freed = one.account.purge().await?;
-            if freed.is_urgent && !has_waited && (freed.is_early || freed.waiting_octets > 0) {
+            if !has_waited && freed.waits_a_second() {
                 has_waited = true;
                 tokio::time::sleep(Duration::from_secs(1)).await;
             } else if freed.octets == 0 {

@@ -4,11 +4,13 @@ use std::process::Command;
 
 use serde_json::Value;
 use testkit::site::Site;
+use testkit::socket::Endpoint;
 
 use super::deletion::{deliver, start_with_mail_keys};
 use super::{fsync_count, shell};
 use crate::fixtures::mounts::Mounts;
 use crate::fixtures::node::{ADA, GRACE, Node, ROOST, eventually};
+use crate::fixtures::old_server::Session;
 use crate::fixtures::traced::{Traced, is_possible};
 
 const EVE: &str = "eve@example.org";
@@ -249,6 +251,51 @@ fn mail_can_be_deleted_on_a_small_volume_that_is_full_at_the_start() {
 
     node.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
     assert_eq!(node.inbox_count(ADA), 0);
+}
+
+/// A mount of one home stands in for a quota: no monitor watches it, and it has no ballast. On ext4, directories
+/// take blocks too.
+#[test]
+fn a_user_at_her_filesystem_quota_deletes_mail_and_gets_the_next_message() {
+    let tmpfs = "mount -t tmpfs -o size=3m tmpfs";
+    let ext4 = "mkfs.ext4 -q -m 0 -b 4096 -O ^has_journal disk 4M && mount -o loop disk";
+    let cases = [("maildir", tmpfs, "closed"), ("maildir", ext4, "closed"), ("maildir", ext4, "purged")];
+    for (format, mount, state) in
+        cases.into_iter().chain([("mdbox", tmpfs, "closed"), ("maildir", ext4, "open")])
+    {
+        println!("{format}, {state}: {mount}");
+        let Some(mounts) = Mounts::of(&[]) else { return };
+        let mut node = start_with_mail_keys(&format!("format = \"{format}\""));
+        let home = mounts.path("ada");
+        shell(&node, &format!("mkdir {home} && {mount} {home} && chmod 777 {home}"));
+        node.set_users(mounts.user(ADA, "ada"));
+
+        let letter = format!("Subject: large\r\n\r\n{}", format!("{:998}\r\n", "").repeat(200));
+        for _ in 0..3 {
+            node.save(ADA, "INBOX", &letter);
+        }
+        if state == "closed" {
+            node.restart_adding("");
+        }
+        shell(&node, &format!("cat /dev/zero > {home}/filler; sync; cat /dev/zero >> {home}/filler || true"));
+        let saves = || node.roost_with(&["save", ADA], letter.as_bytes()).code == 0;
+        assert!(!saves());
+
+        let mut imap = Session::login_with(&Endpoint::Unix(node.path("run/imap")), ADA, "secret");
+        for command in ["SELECT INBOX", "STORE 1:3 +FLAGS (\\Deleted)", "EXPUNGE"] {
+            imap.request(command);
+        }
+        if state == "purged" {
+            let purged = node.roost(&["purge", ADA, "--json"]).json();
+            assert!(purged["bytes"].as_u64().unwrap() > 500_000, "{purged}");
+        }
+        assert!(saves());
+        assert_eq!(node.inbox_count(ADA), 1);
+        assert_eq!(std::fs::metadata(format!("{home}/.roost/reserve")).unwrap().len(), 64 << 10);
+
+        node.stop();
+        shell(&node, &format!("umount {home}"));
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Like an automatic purge, it keeps bodies that a reader may still use (L-UN) and those that can be
 //!   restored.
-//! - On a full volume it waits for no reader, and keeps only deleted mailboxes, kept mail and last copies.
+//! - On a full volume, or at a filesystem quota, it waits for no reader, and keeps only deleted mailboxes, kept mail and last copies.
 //! - It destroys nothing while a backup reads the account, even on a full volume.
 
 use std::sync::Arc;
@@ -25,6 +25,27 @@ const PEER_OUT_OF_REACH: &str = "autoexpunge waits for a peer site, whose rules 
 
 impl Owner {
     pub(crate) fn purge(&mut self, now: Now) -> Result<Reply, Refused> {
+        let has_removed_mail = self.timers.sweep.has_released() || !self.image.expunged.is_empty();
+        let reserve = &self.log.reserve;
+        let is_home_full = reserve.has_refused() || (has_removed_mail && !reserve.has_room());
+        if is_home_full { self.reclaim_with_reserve(now) } else { self.reclaim(now) }
+    }
+
+    /// Purges a home in which a new message has found no space.
+    pub(crate) fn make_room(&mut self, now: Now) -> Result<Reply, Refused> {
+        self.log.reserve.note_refusal();
+        self.reclaim_with_reserve(now)
+    }
+
+    fn reclaim_with_reserve(&mut self, now: Now) -> Result<Reply, Refused> {
+        self.log.reserve.release();
+        self.apply_writeback(now);
+        let reclaimed = self.reclaim(now);
+        self.log.reserve.fill();
+        reclaimed
+    }
+
+    fn reclaim(&mut self, now: Now) -> Result<Reply, Refused> {
         // An account that is opened only for the purge may be closed before its first tick.
         self.timers.autoexpunge_unix_us = 0;
         while self.is_autoexpunge_due(self.expiry_time(now).0) {

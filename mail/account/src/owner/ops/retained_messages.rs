@@ -108,7 +108,7 @@ impl Owner {
 
     pub(crate) fn has_free_space(&self) -> bool {
         let space = self.setup.fencing.watched.space();
-        space.is_none_or(|space| self.setup.limits.full(space).is_none())
+        !self.log.reserve.is_short() && space.is_none_or(|space| self.setup.limits.full(space).is_none())
     }
 
     /// Returns whether the message is retained. If so, [`expire_expunged`](Self::expire_expunged)

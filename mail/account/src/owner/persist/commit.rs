@@ -20,6 +20,7 @@ use store::index::checkpoint::{self, CheckpointError, CheckpointRef};
 use crate::api::Refused;
 use crate::api::fencing::{Fencing, Volume, WitnessError, Witnessed};
 use crate::api::high_water::HighWaterMarks;
+use crate::owner::persist::reserve::{HomeReserve, is_deletion};
 
 /// A checkpoint is due after this many records, or after `CHECKPOINT_BYTES`.
 const CHECKPOINT_RECORDS: u64 = 2000;
@@ -103,6 +104,9 @@ pub(crate) struct CommitLog {
     segments_since_checkpoint: usize,
     /// The volume's stall count when the journal was last confirmed intact.
     stalls: u64,
+    pub(crate) reserve: HomeReserve,
+    /// True if a write of the current commit has found no space.
+    is_out_of_space: bool,
 }
 
 /// The state of the journal when an owner opens it.
@@ -131,6 +135,8 @@ impl CommitLog {
         (high_water, stalls): (HighWaterMarks, u64),
     ) -> Self {
         Self {
+            reserve: HomeReserve::new(Arc::clone(&fs), &home.journal(), account),
+            is_out_of_space: false,
             fs,
             journal: home.journal(),
             checkpoints: home.checkpoints(),
@@ -284,11 +290,35 @@ impl CommitLog {
             self.high_water.include(record);
         }
 
-        let mark = self.append(records)?;
+        let is_first = self.mark.is_none();
+        let mark = self.append_with_reserve(records)?;
         self.witness(mark)?;
         self.mark = Some(mark);
         self.records_since_checkpoint += records.len() as u64;
+
+        self.reserve.note_commit(records);
+        if is_first {
+            self.reserve.fill();
+        }
         Ok(())
+    }
+
+    /// Repeats a deletion that has found no space. Its new segment hides whatever the first attempt wrote.
+    fn append_with_reserve(&mut self, records: &[Record]) -> Result<Mark, CommitFailure> {
+        let committed = self.lsn();
+        self.is_out_of_space = false;
+        let failure = match self.append(records) {
+            Err(failure) if self.is_out_of_space && self.lsn() == committed && is_deletion(records) => {
+                failure
+            }
+            appended => return appended,
+        };
+
+        self.reserve.release();
+        self.append(records).map_err(|again| {
+            self.reserve.fill();
+            if matches!(failure, CommitFailure::NotStored { .. }) { again } else { failure }
+        })
     }
 
     fn append(&mut self, records: &[Record]) -> Result<Mark, CommitFailure> {
@@ -360,6 +390,7 @@ impl CommitLog {
             WriteError::Fs(error) => error.is_full(),
             WriteError::Record(_) | WriteError::Full(_) | WriteError::Dead(_) => false,
         };
+        self.is_out_of_space |= full;
         let what = error.to_string();
         let sealed = match self.fencing.volume {
             Volume::Shared => Ok(()),
@@ -389,7 +420,10 @@ impl CommitLog {
         self.writer.take_if(|writer| !writer.reopen());
         if self.writer.is_none() {
             let writer = self.create_segment().map_err(|error| match error {
-                WriteError::Fs(error) => CommitFailure::not_stored(&error),
+                WriteError::Fs(error) => {
+                    self.is_out_of_space |= error.is_full();
+                    CommitFailure::not_stored(&error)
+                }
                 other @ (WriteError::Record(_) | WriteError::Full(_) | WriteError::Dead(_)) => {
                     CommitFailure::NotStored { full: false, what: other.to_string() }
                 }

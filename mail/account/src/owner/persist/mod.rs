@@ -6,6 +6,7 @@ pub(crate) mod commit;
 mod copied_folders;
 mod missing_files;
 pub(crate) mod rescan;
+pub(crate) mod reserve;
 pub(crate) mod rest;
 pub(crate) mod scan_state;
 pub(crate) mod stale_renames;

@@ -54,6 +54,11 @@ impl SweepSchedule {
         self.times.released_unix_us = Some(now.unix_us);
     }
 
+    /// Whether a body has been given up, and may not be destroyed yet.
+    pub(crate) fn has_released(&self) -> bool {
+        self.times.released_unix_us.is_some()
+    }
+
     /// The absolute difference keeps a clock that was ahead from suspending the sweeps.
     fn due_extent(&self, now: Now) -> Option<SweepExtent> {
         if self.times.swept_unix_us.is_none_or(|swept| now.unix_us.abs_diff(swept) >= DAY_US) {
@@ -82,6 +87,9 @@ impl Owner {
         }
         self.timers.sweep.checked_unix_us = Some(now.unix_us);
 
+        if self.log.reserve.is_short() {
+            self.log.reserve.fill();
+        }
         self.expire_retained(now);
         if !self.is_pinned() {
             self.sweep_store(now);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-use model::{EntryId, MailboxId, MailboxName, Op, Uid};
+use model::{EntryId, MailboxId, MailboxName, Op, Record, Uid};
 use store::dovecot::Guids;
 use store::format::Flags;
 
@@ -20,6 +20,7 @@ use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
 use crate::owner::persist::rescan::entry_in;
+use crate::owner::persist::reserve::is_deletion;
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
 use crate::owner::persist::sweep::SweepSchedule;
 use crate::owner::state::error::ImageError;
@@ -235,6 +236,16 @@ impl Owner {
         self.place_bodies(now);
         self.retire_bodies(now);
         self.setup.format.end_changes();
+    }
+
+    /// The write-back of a deletion may need the home's reserve too, for the directories of the hold.
+    pub(crate) fn apply_writeback_of(&mut self, now: Now, records: &[Record]) {
+        if !(self.log.reserve.is_short() && is_deletion(records)) {
+            return self.apply_writeback(now);
+        }
+        self.log.reserve.release();
+        self.apply_writeback(now);
+        self.log.reserve.fill();
     }
 
     /// Updates the directories of the mailboxes that records have changed, or of all if the store may have changed otherwise.
@@ -608,6 +619,7 @@ impl Owner {
         let encoded = self.encode_checkpoint()?;
         match self.write_checkpoint(encoded, &[]) {
             Ok(()) => {
+                self.log.reserve.fill();
                 let has_space = self.has_free_space();
                 if let Some(pin) = self.log.pinned() {
                     self.image.spill(&self.setup, pin, CheckpointAuthor::Ours { has_space });

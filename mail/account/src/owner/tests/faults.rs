@@ -1,12 +1,15 @@
 //! Full disks, I/O errors, lost witness messages and competing owners.
 
+use std::path::Path;
+
+use model::{Flag, SystemFlag};
 use nfs_compat::ErrorKind;
 use nfs_compat::sim::Operation;
 
 use super::external::{put, rescan};
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{Change, Expunge, Refused, Request, Scan};
+use crate::api::{Change, EditFlags, Expunge, FlagEdit, Refused, Request, Scan};
 use crate::owner::Owner;
 use crate::owner::open::OpenError;
 
@@ -133,6 +136,36 @@ fn on_a_full_volume_mail_is_refused_and_can_still_be_deleted() {
     let inbox = id_of(&owner, "INBOX");
     world.run(&mut owner, Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     assert_eq!(picture(&owner).texts("INBOX"), []);
+}
+
+#[test]
+fn a_closed_account_without_any_space_gets_its_reserve_only_for_deleting() {
+    for volume in [Volume::Private, Volume::Shared] {
+        let (mut world, mut owner) = with_message(volume);
+        let inbox = id_of(&owner, "INBOX");
+        let edit = |flag| EditFlags {
+            mailbox: inbox.into(),
+            uids: uids(&[1]),
+            edit: FlagEdit::Add,
+            flags: vec![Flag::System(flag)],
+            unchanged_since: None,
+        };
+        owner.close(world.now);
+        drop(owner);
+
+        world.sim.full_after(Some(0));
+        let mut owner = world.open();
+        assert!(world.try_run(&mut owner, Change::EditFlags(edit(SystemFlag::Seen))).is_err());
+        drop(owner);
+
+        let expunge = Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) };
+        for change in [Change::EditFlags(edit(SystemFlag::Deleted)), expunge] {
+            let mut owner = world.open();
+            world.run(&mut owner, change);
+            assert!(world.fs.space(Path::new("/mail/ada")).unwrap().available_bytes < 8192);
+        }
+        assert_eq!(picture(&world.open()).texts("INBOX"), []);
+    }
 }
 
 #[test]

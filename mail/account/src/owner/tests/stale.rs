@@ -48,6 +48,21 @@ fn shortfall(world: &mut World) -> Shortfall {
 }
 
 #[test]
+fn a_copy_of_the_home_no_longer_opens_once_it_is_outdated() {
+    let (mut world, host) = written();
+    let before = files(&world, "j");
+    let mut owner = world.open();
+    world.run(&mut owner, Maintenance::OutdateCopies);
+    drop(owner);
+    assert_eq!(picture(&world.open()).texts("INBOX").len(), 3);
+
+    for segment in files(&world, "j").iter().filter(|segment| !before.contains(segment)) {
+        host.unlink(segment).unwrap();
+    }
+    assert!(!before.contains(&shortfall(&mut world).file));
+}
+
+#[test]
 fn a_missing_short_or_blank_segment_is_a_shortfall_until_revalidation() {
     let (mut world, host) = written();
     let segment = files(&world, "j").pop().unwrap();

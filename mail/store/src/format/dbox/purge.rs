@@ -155,6 +155,13 @@ pub struct Freed {
     pub is_urgent: bool,
 }
 
+impl Freed {
+    /// Whether a purge in the next second can free more.
+    pub fn waits_a_second(&self) -> bool {
+        self.is_urgent && (self.is_early || self.waiting_octets > 0)
+    }
+}
+
 /// The result of purging one file, with the bytes freed.
 pub(super) enum FilePurgeOutcome {
     Unchanged,

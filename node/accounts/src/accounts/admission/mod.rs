@@ -10,9 +10,12 @@ mod spool_sync;
 mod suspended;
 mod uid_wait;
 
+use std::time::Duration;
+
 use account::api::AccountResponse;
-use account::{Change, Refused, Request};
+use account::{Change, Maintenance, Refused, Reply, Request};
 use futures::future::BoxFuture;
+use store::format::dbox::Freed;
 use store::volume_io::NotRun;
 use tokio::sync::oneshot;
 
@@ -28,7 +31,32 @@ impl Account {
         {
             return Err(Refused::Unavailable(why.into()));
         }
-        self.request_even_on_standby(request).await
+
+        let again = request.added().is_some().then(|| request.clone());
+        match (self.request_even_on_standby(request).await, again) {
+            (Err(Refused::NoSpace(_)), Some(again)) if self.make_room().await => {
+                self.request_even_on_standby(again).await
+            }
+            (answer, _) => answer,
+        }
+    }
+
+    /// If only the home is full, as at a filesystem quota, destroys its removed mail. Returns whether there was any.
+    async fn make_room(&self) -> bool {
+        if self.volumes.is_full() {
+            return false;
+        }
+
+        let purge = async || match self.request_even_on_standby(Maintenance::MakeRoom.into()).await {
+            Ok(AccountResponse { reply: Reply::Purged(freed), .. }) => freed,
+            Ok(_) | Err(_) => Freed::default(),
+        };
+        let mut freed = purge().await;
+        if freed.octets == 0 && freed.waits_a_second() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            freed = purge().await;
+        }
+        freed.octets > 0
     }
 
     /// Like [`Self::request`], for mail that this site has already and must not lose.

@@ -22,6 +22,8 @@ pub use present::{PresentStore, Removals};
 
 /// Begins the name of a move's own directory, in the source and in the target.
 pub const MOVE_PREFIX: &str = "..roost-move-";
+/// Begins the name of a directory with a deleted account's files. It stays where its note says.
+pub const DELETED_PREFIX: &str = "roost-deleted-";
 /// The directory in that one in which the copy grows.
 pub const MOVE_STAGING: &str = "files";
 /// The directory in which the export for a hand-back grows.
@@ -88,6 +90,11 @@ pub fn remove_staged(fs: &dyn Fs, path: &Path, kind: EntryKind) -> Result<()> {
 /// was removed longer ago than its period.
 pub(crate) fn unlink_released(fs: &dyn Fs, path: &Path) -> Result<()> {
     fs.unlink(path)
+}
+
+/// Whether an entry stays where it is when the place around it moves.
+pub fn stays_behind(name: &OsStr) -> bool {
+    is_move_directory(name) || name.as_encoded_bytes().starts_with(DELETED_PREFIX.as_bytes())
 }
 
 fn is_move_directory(name: &OsStr) -> bool {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use nfs_compat::auxiliary::{is_dbox_name, is_in_hold};
 use nfs_compat::{EntryKind, Fs, IfPresent as _, Result};
 
-use super::{Descend, Unproven, is_move_directory, walk};
+use super::{Descend, Unproven, stays_behind, walk};
 use crate::dovecot::may_be_mail;
 use crate::format::adopted::Reference;
 use crate::format::dbox::Dbox;
@@ -19,8 +19,6 @@ use crate::format::maildir::base_epoch;
 
 /// A listing misses a file that a client moves meanwhile.
 const LISTINGS_MAX: usize = 5;
-/// Begins the name of a directory with a deleted account's files, which belongs to no place.
-const DELETED_PREFIX: &str = "roost-deleted-";
 
 /// What the account's owner says about messages that the present store lacks. It gives the bases of all live and
 /// retained messages.
@@ -92,7 +90,7 @@ impl<'a> PresentStore<'a> {
             {
                 open.push(FormerFile { path: path.to_owned(), role, length: found.length });
             }
-            Ok(if stays_behind(path) { Descend::No } else { Descend::Yes })
+            Ok(if stays_behind(&entry.name) { Descend::No } else { Descend::Yes })
         })?;
 
         open.retain(|file| !self.covers(file));
@@ -135,16 +133,11 @@ impl<'a> PresentStore<'a> {
                     let length = found.entry(key(path)).or_default();
                     *length = metadata.length.max(*length);
                 }
-                Ok(if path == self.former || stays_behind(path) { Descend::No } else { Descend::Yes })
+                Ok(if path == self.former || stays_behind(&entry.name) { Descend::No } else { Descend::Yes })
             })?;
         }
         Ok(())
     }
-}
-
-fn stays_behind(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default();
-    is_move_directory(name) || name.as_encoded_bytes().starts_with(DELETED_PREFIX.as_bytes())
 }
 
 /// The name without its flags. Each mailbox of Dovecot's sdbox numbers its files from 1.

@@ -1,7 +1,7 @@
 //! Copies a home or a store to another volume while it is in use. All functions block.
 //!
-//! Each pass makes the copy equal to what it finds. A pass over an unchanged tree looks at no message file, so the last
-//! one can run while the account is paused.
+//! Each pass makes the copy equal to what it finds. A pass over an unchanged tree lists no directory, looks at no message
+//! file and makes its other calls in parallel, so the last one can run while the account is paused.
 //!
 //! Invariants:
 //! - After a pass, each file of the copy is durable, and has been read back from the volume and compared.
@@ -16,12 +16,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nfs_compat::{DirEntry, EntryKind, Error, File, Fs, IfPresent as _, Metadata, Result};
-use store::destroy::{MOVE_PREFIX, remove_staged};
+use store::destroy::{DELETED_PREFIX, remove_staged, stays_behind};
 
 use crate::time;
 
-/// Begins the name of a directory with a deleted account's files. It stays where its note says.
-pub const DELETED_PREFIX: &str = "roost-deleted-";
 /// A user who owns the home could otherwise exhaust the stack.
 const DEPTH_MAX: usize = 128;
 /// A chunk of zeros becomes a hole.
@@ -32,6 +30,10 @@ const BLOCK_BYTES: u64 = 4096;
 const UNSYNCED_MAX: usize = 32;
 /// Two changes within this time can have one modification time.
 const TICK: Duration = Duration::from_secs(1);
+/// The calls of a survey that are under way at once. Each mostly waits for a file server.
+const SURVEY_THREADS: usize = 32;
+/// Fewer calls are not worth a thread.
+const SURVEY_CALLS_MIN: usize = 64;
 
 /// Is told of the bytes that are copied. It may wait, or end the pass.
 pub type Meter<'a> = &'a mut dyn FnMut(u64) -> io::Result<()>;
@@ -50,6 +52,8 @@ pub struct TreeCopy {
     /// They are removed at the end of the pass, when no link needs them any more.
     obsolete: Vec<(PathBuf, Copied)>,
     changed_directories: HashSet<PathBuf>,
+    /// What this pass has found at its start.
+    surveyed: HashMap<PathBuf, Metadata>,
 }
 
 #[derive(Default)]
@@ -57,9 +61,24 @@ struct Directory {
     /// Its stamp, and when that was first seen. The time alone is not enough: a move gives two directories the same, and
     /// one can then take the other's name.
     seen: Option<(Stamp, Instant)>,
-    /// True if it has only final files, and any change will give it another time.
+    /// True if any change of its entries will give it another time.
     is_settled: bool,
     entries: HashMap<OsString, Copied>,
+    /// The entries that can change without the directory: all but the final files.
+    changeable: Vec<DirEntry>,
+}
+
+impl Directory {
+    /// Adds the changeable entries at all depths.
+    fn collect_changeable(&self, path: &Path, found: &mut Vec<(PathBuf, EntryKind)>) {
+        for entry in self.changeable.iter().filter(|entry| entry.kind != EntryKind::Other) {
+            let path = path.join(&entry.name);
+            if let Some(Copied::Directory(inner)) = self.entries.get(&entry.name) {
+                inner.collect_changeable(&path, found);
+            }
+            found.push((path, entry.kind));
+        }
+    }
 }
 
 enum Copied {
@@ -127,11 +146,13 @@ impl TreeCopy {
             unsynced: Vec::new(),
             obsolete: Vec::new(),
             changed_directories: HashSet::new(),
+            surveyed: HashMap::new(),
         }
     }
 
     /// After an error, the copy can only be discarded.
     pub fn pass(&mut self, meter: Meter<'_>) -> Result<()> {
+        self.surveyed = self.survey();
         let mut top = std::mem::take(&mut self.top);
         self.copy_directory(Path::new(""), &mut top, Contents::Any, meter)?;
         self.top = top;
@@ -144,6 +165,37 @@ impl TreeCopy {
             self.fs.sync_dir(&directory)?;
         }
         Ok(())
+    }
+
+    /// Reads the metadata of all that may have changed. The pass repeats a call that has failed here.
+    fn survey(&self) -> HashMap<PathBuf, Metadata> {
+        let mut known = Vec::new();
+        self.top.collect_changeable(&self.from, &mut known);
+        if known.len() <= SURVEY_CALLS_MIN {
+            return HashMap::new();
+        }
+
+        let fs = &*self.fs;
+        let read = |part: &[(PathBuf, EntryKind)]| -> Vec<(PathBuf, Metadata)> {
+            part.iter()
+                .filter_map(|(path, kind)| Some((path.clone(), metadata(fs, path, *kind).ok()?)))
+                .collect()
+        };
+        std::thread::scope(|scope| {
+            let parts = known.chunks(known.len().div_ceil(SURVEY_THREADS).max(SURVEY_CALLS_MIN));
+            let start = |part| std::thread::Builder::new().spawn_scoped(scope, move || read(part)).ok();
+            let threads: Vec<_> = parts.filter_map(start).collect();
+            threads.into_iter().filter_map(|thread| thread.join().ok()).flatten().collect()
+        })
+    }
+
+    fn stamp_of(&mut self, source: &Path, kind: EntryKind) -> Result<Option<Stamp>> {
+        let found = self.surveyed.remove(source).map_or_else(|| metadata(&*self.fs, source, kind), Ok);
+        Ok(found.if_present()?.map(|Metadata { inode, length, modified, .. }| Stamp {
+            inode,
+            length,
+            modified,
+        }))
     }
 
     fn copy_directory(
@@ -160,11 +212,7 @@ impl TreeCopy {
         }
 
         // The next pass finds that the parent has lost it.
-        let Some(Metadata { inode, length, modified, .. }) =
-            self.fs.fresh_dir_metadata(&source).if_present()?
-        else {
-            return Ok(());
-        };
+        let Some(stamp) = self.stamp_of(&source, EntryKind::Directory)? else { return Ok(()) };
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded_bugs::has(crate::seeded_bugs::Bug::MoveSkipsDirectory)
             && below.ends_with(".Skipped/cur")
@@ -172,19 +220,20 @@ impl TreeCopy {
             return Ok(());
         }
 
-        let stamp = Stamp { inode, length, modified };
         let since = known.seen.filter(|(before, _)| *before == stamp).map(|(_, since)| since);
-        if known.is_settled && since.is_some() {
-            return Ok(());
-        }
+        let is_unchanged = known.is_settled && since.is_some();
         known.is_settled = since.is_some_and(|since| since.elapsed() > TICK);
         known.seen = Some((stamp, since.unwrap_or_else(time::now)));
 
-        let listed =
-            if source == self.from { list(&*self.fs, &source) } else { list_all(&*self.fs, &source) }?;
+        let mut listed = std::mem::take(&mut known.changeable);
+        let mut before = HashMap::new();
+        if !is_unchanged {
+            listed = list_in(&*self.fs, &self.from, &source)?;
+            before = std::mem::replace(&mut known.entries, HashMap::with_capacity(listed.len()));
+        }
+
         let is_maildir = contents == Contents::Any
             && ["cur", "new"].iter().all(|name| listed.iter().any(|entry| entry.name == *name));
-        let mut before = std::mem::replace(&mut known.entries, HashMap::with_capacity(listed.len()));
         for entry in listed {
             // A listing can name a file twice while the directory changes.
             let copied = match before.remove(&entry.name).or_else(|| known.entries.remove(&entry.name)) {
@@ -202,10 +251,12 @@ impl TreeCopy {
                 }
             };
 
-            known.is_settled &= matches!(copied, Some(Copied::Final { .. }));
-            if let Some(copied) = copied {
-                known.entries.insert(entry.name, copied);
+            known.is_settled &= copied.is_some();
+            let Some(copied) = copied else { continue };
+            if !matches!(copied, Copied::Final { .. }) {
+                known.changeable.push(entry.clone());
             }
+            known.entries.insert(entry.name, copied);
         }
 
         let target = self.staging.join(below);
@@ -276,14 +327,13 @@ impl TreeCopy {
     ) -> Result<Option<Copied>> {
         let source = self.from.join(below);
         let target = self.staging.join(below);
-        let Some(Metadata { inode, length, modified, .. }) = self.fs.metadata(&source).if_present()? else {
+        let Some(stamp) = self.stamp_of(&source, EntryKind::File)? else {
             self.obsolete.extend(earlier.map(|copied| (target, copied)));
             return Ok(None);
         };
-        let stamp = Stamp { inode, length, modified };
         let now = UNIX_EPOCH + Duration::from_micros(time::unix_us());
         let is_new = contents == Contents::Any
-            && now.duration_since(modified).unwrap_or_else(|ahead| ahead.duration()) < TICK;
+            && now.duration_since(stamp.modified).unwrap_or_else(|ahead| ahead.duration()) < TICK;
 
         let was_listed =
             matches!(earlier, Some(Copied::File { listed_inode: before, .. }) if before == listed_inode);
@@ -360,25 +410,32 @@ impl TreeCopy {
     }
 }
 
+fn metadata(fs: &dyn Fs, path: &Path, kind: EntryKind) -> Result<Metadata> {
+    if kind == EntryKind::Directory { fs.fresh_dir_metadata(path) } else { fs.metadata(path) }
+}
+
 fn is_sdbox_file(name: &OsStr) -> bool {
     name.to_str().and_then(|name| name.strip_prefix("u.")).is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
 /// Lists the top of a place, without what stays when it moves. A missing directory is empty.
 pub fn list(fs: &dyn Fs, place: &Path) -> Result<Vec<DirEntry>> {
-    let mut entries = list_all(fs, place)?;
-    entries.retain(|entry| !stays(&entry.name));
+    list_in(fs, place, place)
+}
+
+/// Something can stay at the top of a place, and in a home that lies in it.
+fn list_in(fs: &dyn Fs, place: &Path, directory: &Path) -> Result<Vec<DirEntry>> {
+    let mut entries = list_all(fs, directory)?;
+    if directory == place || entries.iter().any(|entry| entry.name == ".roost") {
+        entries.retain(|entry| !stays_behind(&entry.name));
+    }
     Ok(entries)
 }
 
 /// Whether the place is a directory with something that [`list`] leaves out.
 pub fn has_what_stays(fs: &dyn Fs, place: &Path) -> Result<bool> {
     let is_directory = fs.metadata(place).is_ok_and(|found| found.kind == EntryKind::Directory);
-    Ok(is_directory && list_all(fs, place)?.iter().any(|entry| stays(&entry.name)))
-}
-
-fn stays(name: &OsStr) -> bool {
-    [MOVE_PREFIX, DELETED_PREFIX].iter().any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
+    Ok(is_directory && list_all(fs, place)?.iter().any(|entry| stays_behind(&entry.name)))
 }
 
 fn list_all(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {
@@ -393,8 +450,7 @@ pub fn walk(
 ) -> Result<()> {
     let mut directories = vec![place.to_owned()];
     while let Some(directory) = directories.pop() {
-        let entries = if directory == place { list(fs, place) } else { list_all(fs, &directory) };
-        for entry in entries? {
+        for entry in list_in(fs, place, &directory)? {
             let path = directory.join(entry.name);
             if entry.kind == EntryKind::Other {
                 visit(&path, None)?;
@@ -533,6 +589,34 @@ mod tests {
 
         trees.shell("cd from; mv .Old ../deleted; mv .New .Old");
         trees.pass();
+    }
+
+    #[test]
+    fn a_pass_over_many_settled_folders_follows_each_change() {
+        fn age(directory: &mut Directory) {
+            directory.seen = directory.seen.map(|(stamp, since)| (stamp, since - 2 * TICK));
+            for copied in directory.entries.values_mut() {
+                if let Copied::Directory(inner) = copied {
+                    age(inner);
+                }
+            }
+        }
+
+        let mut trees = Trees::new(
+            "for f in $(seq 40); do mkdir -p .$f/cur .$f/new; echo $f | tee .$f/id > .$f/cur/m; done
+             find . -exec touch -d 2001-01-01 {} +",
+        );
+        trees.pass();
+        age(&mut trees.copy.top);
+        trees.pass();
+        assert!(trees.copy.top.is_settled && trees.copy.survey().len() > SURVEY_CALLS_MIN);
+
+        for change in
+            ["echo x >> .1/id", "echo y > .2/new/n", "mv .3/cur/m .4/cur/m:2,S", "mv .5 ../gone; mv .6 .5"]
+        {
+            trees.shell(&format!("cd from; {change}"));
+            trees.pass();
+        }
     }
 
     #[test]

@@ -210,6 +210,24 @@ fn the_copy_of_a_home_that_lies_in_its_store_is_not_taken_without_that_store() {
 }
 
 #[test]
+fn a_store_that_is_moved_by_hand_with_the_home_inside_is_served() {
+    let Some(mounts) = Mounts::of(&["v", "w"]) else { return };
+    let mut node = start_with_mail_keys(AROUND.keys);
+    node.set_users(mounts.user(ADA, "v/ada/home"));
+    deliver(&node, ADA, "old");
+
+    node.stop();
+    shell(&node, &format!("mv {} {}", mounts.path("v/ada"), mounts.path("w")));
+    node.set_users(mounts.user(ADA, "w/ada/home") + &mounts.user(GRACE, "v/ada/home"));
+    node.start_again();
+    deliver(&node, ADA, "new");
+    deliver(&node, GRACE, "hers");
+    assert_eq!(node.inbox_subjects(ADA), ["old", "new"]);
+    assert_eq!(node.inbox_subjects(GRACE), ["hers"]);
+    wait_for_verdict(&node, "OK: well");
+}
+
+#[test]
 fn an_outdated_copy_beside_a_removed_home_does_not_keep_it_from_being_repaired() {
     let Pair { a, b, _pki } = pair([("", ""); 2]);
     fill_both(&a, &b, &[ADA]);

@@ -8,6 +8,7 @@ use testkit::client::jmap::Jmap;
 use testkit::site::Site;
 
 use super::deletion::{deliver, start_with_mail_keys};
+use super::layouts::AROUND;
 use super::volumes::{listed, wait_for_verdict};
 use super::{fill, imap, shell, view};
 use crate::fixtures::mounts::Mounts;
@@ -187,6 +188,30 @@ fn a_renamed_or_undeleted_account_moves_too() {
     node.roost(&["account", "relocate", "-A"]).ok();
     assert_emptied(&node, &mounts, "w");
     assert_eq!(node.inbox_subjects(GRACE), ["old", "between"]);
+}
+
+#[test]
+fn a_deleted_accounts_files_stay_when_the_next_account_of_its_home_moves() {
+    for (keys, other) in [(AROUND.keys, "w/ada/home"), (AROUND.keys, "v/other/home"), ("", "v/other/home")] {
+        let Some(mounts) = Mounts::of(&["v", "w"]) else { return };
+        let node = start_with_mail_keys(&format!("{keys}\nkeep_deleted = \"1d\""));
+        node.set_users(mounts.user(ADA, "v/ada/home"));
+        deliver(&node, ADA, "deleted");
+        node.roost(&["account", "delete", ADA, "--yes"]).ok();
+        let kept = || shell(&node, &format!("find {} -path '*/roost-deleted-*' | sort", mounts.path("v")));
+        let before = kept();
+        assert!(before.contains("home/roost-deleted-"), "{before}");
+        deliver(&node, ADA, "next");
+
+        for home in [other, "v/ada/home"] {
+            node.set_users(mounts.user(ADA, home));
+            node.roost(&RELOCATE).ok();
+            assert!(mounts.has(&format!("{home}/.roost")));
+            assert_eq!(node.inbox_subjects(ADA), ["next"]);
+            assert_eq!(kept(), before);
+        }
+        wait_for_verdict(&node, "OK: well");
+    }
 }
 
 #[test]

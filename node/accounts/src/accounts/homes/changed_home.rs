@@ -13,7 +13,7 @@ use store::paths::Home;
 
 use super::directory::AccountDirectory;
 use super::files::{self, names};
-use super::relocation::is_vacant;
+use super::relocation::{can_rename, is_vacant};
 use super::resolve::KEPT_HOMES;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
@@ -67,10 +67,14 @@ impl AccountDirectory {
     pub fn choose_home(&self, entry: &Entry, named: &Path) -> HomeChoice {
         let Some(recorded) = self.other_home(entry, named) else { return HomeChoice::Named };
         let is_unfinished = || !matches!(self.has_unfinished_move(entry.record.id()), Ok(false));
+        let can_follow =
+            || can_rename(&*self.owners.fs_of(entry.record.id()), &recorded, named).unwrap_or(false);
 
         let choice = match (self.journal_end(entry, &recorded), self.journal_end(entry, named)) {
             (Ok(None), _) => HomeChoice::Named,
-            (Ok(Some(_)), Ok(None)) if self.follows_next_user(entry, named) => HomeChoice::Named,
+            (Ok(Some(_)), Ok(None)) if self.follows_next_user(entry, named) && can_follow() => {
+                HomeChoice::Named
+            }
             (Ok(Some(_)), Ok(None)) if self.has_stray_mail(entry, named) && !is_unfinished() => {
                 HomeChoice::OutdatedCopy
             }

@@ -5,9 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use nfs_compat::{EntryKind, Fs};
-use store::destroy::MOVE_PREFIX;
-
-use crate::volume::tree_copy::DELETED_PREFIX;
+use store::destroy::{DELETED_PREFIX, MOVE_PREFIX};
 
 /// Maximum search depth below the mail root.
 const DEPTH_MAX: u32 = 16;

@@ -30,7 +30,7 @@ use crate::time;
 impl Account {
     pub(in crate::accounts) fn find_home(&self) -> Result<Home, AccountError> {
         let fs = &*self.fs;
-        let mut home = Home::recognise(fs, &self.location.home)?;
+        let mut home = self.follow_store_around(Home::recognise(fs, &self.location.home)?)?;
         let state = self.home_state(&home)?;
         self.enter_volumes(&home, state)?;
         let is_new = state == HomeState::New;
@@ -93,6 +93,26 @@ impl Account {
             self.record_placement(entry, &home, state)?;
         }
         Ok(home)
+    }
+
+    /// Corrects the location file after the operator has moved a store with the home inside, as with `maildir:~/..`.
+    fn follow_store_around(&self, home: Home) -> nfs_compat::Result<Home> {
+        let fs = &*self.fs;
+        let Some(former) = home.configured_store().map(|store| store.root.clone()) else { return Ok(home) };
+        let entry = self.shared.directory.catalog.read().entry(&self.key);
+        let Some(recorded) = self.shared.directory.other_home(&entry, self.home()) else { return Ok(home) };
+        let Ok(inner) = recorded.strip_prefix(&former) else { return Ok(home) };
+
+        let around = self.home().ancestors().nth(inner.iter().count());
+        let Some(around) = around.filter(|around| around.join(inner) == self.home()) else { return Ok(home) };
+        if fs.exists(&former)? || Location::recognise(fs, around)?.is_none() {
+            return Ok(home);
+        }
+        self.shared.volumes.require_mounted(fs, &former)?;
+
+        let moved = |path: &Path| if path == former { around.to_owned() } else { path.to_owned() };
+        store::location::rewrite(fs, self.home(), &moved)?;
+        Home::recognise(fs, self.home())
     }
 
     /// Finds the volumes of the home and the store. Fails if one must not be used.

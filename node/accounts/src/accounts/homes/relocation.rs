@@ -205,7 +205,13 @@ impl AccountDirectory {
     pub fn moves_to_copy(&self, account: &Account, plan: &Relocation) -> Result<Vec<Move>, AccountError> {
         let mut copied = Vec::new();
         for step in plan.copyable_moves() {
-            if self.crosses_mounts(&step.from, &step.to) || !can_rename(&*account.fs, &step.from, &step.to)? {
+            let fs = &*account.fs;
+            let inner_home =
+                account.home().strip_prefix(&step.from).ok().filter(|_| step.kind != PlaceKind::Home);
+            if self.crosses_mounts(&step.from, &step.to)
+                || !can_rename(fs, &step.from, &step.to)?
+                || !inner_home.map_or(Ok(true), |home| can_rename(fs, account.home(), &step.to.join(home)))?
+            {
                 copied.push(step);
             }
         }
@@ -321,7 +327,7 @@ impl AccountDirectory {
             if step.kind != PlaceKind::Home {
                 self.claim_unused(&step.to, account.id)?;
             }
-            put_in_place(&*account.fs, copy)?;
+            put_in_place(&*account.fs, copy, location.home.strip_prefix(&step.from).ok())?;
         } else if step.kind == PlaceKind::Home {
             self.move_home(account, &step.from, &step.to)?;
         } else if !self.has_moved(account, entry, step)? {
@@ -465,7 +471,7 @@ impl AccountDirectory {
 }
 
 /// A rename would replace the operator's link, or disturb the files of a deleted account that are kept in either place.
-fn can_rename(fs: &dyn Fs, from: &Path, to: &Path) -> nfs_compat::Result<bool> {
+pub(super) fn can_rename(fs: &dyn Fs, from: &Path, to: &Path) -> nfs_compat::Result<bool> {
     Ok(fs.read_link(to).is_err()
         && !tree_copy::has_what_stays(fs, from)?
         && !tree_copy::has_what_stays(fs, to)?)
@@ -496,7 +502,7 @@ fn has_other_store(fs: &dyn Fs, directory: &Path, own: &Path, depth: u32) -> nfs
 
     for entry in fs.read_dir(directory)? {
         let is_own = depth == STORE_DEPTH && ROOST_DIRS.iter().any(|name| entry.name == *name);
-        let is_set_aside = [FORMER_DIR, "roost-unused-", tree_copy::DELETED_PREFIX]
+        let is_set_aside = [FORMER_DIR, "roost-unused-", store::destroy::DELETED_PREFIX]
             .iter()
             .any(|start| entry.name.to_string_lossy().starts_with(start));
         if entry.kind != EntryKind::Directory || is_own || is_set_aside {
@@ -529,10 +535,10 @@ pub fn is_vacant(fs: &dyn Fs, home: &Path) -> nfs_compat::Result<bool> {
     Ok(true)
 }
 
-/// Fails at a file, so that one which has just appeared is safe.
+/// Fails at a file, so that one which has just appeared is safe. Leaves what stays when a place moves.
 pub(in crate::accounts) fn remove_empty_tree(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<()> {
-    for entry in fs.read_dir(directory)? {
+    for entry in tree_copy::list(fs, directory)? {
         remove_empty_tree(fs, &directory.join(entry.name))?;
     }
-    fs.remove_dir(directory)
+    if tree_copy::has_what_stays(fs, directory)? { Ok(()) } else { fs.remove_dir(directory) }
 }

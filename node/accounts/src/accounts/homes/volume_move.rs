@@ -16,7 +16,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use model::AccountId;
-use nfs_compat::{EntryKind, Error, Fs, IfPresent as _, Inodes, Space, publish, remove_auxiliary_tree};
+use nfs_compat::{
+    DirEntry, EntryKind, Error, Fs, IfPresent as _, Inodes, Space, publish, remove_auxiliary_tree,
+};
 use serde::{Deserialize, Serialize};
 use store::destroy::{MOVE_PREFIX, MOVE_STAGING, PresentStore, Proof, Removals, Unproven, remove_staged};
 
@@ -167,7 +169,8 @@ impl AccountDirectory {
                 fs.revalidate(&work.join(TWIN))?;
                 if fs.exists(&work.join(TWIN))? && !is_used(place) && is_used(other) {
                     self.check_unheld(fs, place, account.id, &|_| true)?;
-                    let former = FormerPlace { path: place, work: &work, is_original: place == from };
+                    let home = account.home().strip_prefix(other).ok();
+                    let former = FormerPlace { path: place, work: &work, home, is_original: place == from };
                     self.discard(account, &former, &present, removals)?;
                 }
 
@@ -195,7 +198,7 @@ impl AccountDirectory {
         removals: Removals<'_>,
     ) -> Result<(), AccountError> {
         let fs = &*self.owners.fs_of(account.id);
-        let FormerPlace { path, work, is_original } = *former;
+        let FormerPlace { path, work, home, is_original } = *former;
         let bin = work.join(DISCARDED);
 
         // The owner has since taken the messages that the copy lacked for removed ones.
@@ -208,7 +211,7 @@ impl AccountDirectory {
             unproven = find_changed(fs, path, work)?.or(unproven);
         }
         if unproven.is_none() {
-            move_into_bin(fs, path, &bin)?;
+            move_entries(fs, path, &bin, home, JournalOrder::First)?;
             unproven = proof.destroy(fs, &bin)?;
         }
 
@@ -227,6 +230,8 @@ impl AccountDirectory {
 struct FormerPlace<'a> {
     path: &'a Path,
     work: &'a Path,
+    /// The home, relative to `path`, if it lies in there.
+    home: Option<&'a Path>,
     is_original: bool,
 }
 
@@ -243,24 +248,63 @@ pub fn mark_original(fs: &dyn Fs, copy: &TreeCopy) -> nfs_compat::Result<()> {
     publish(fs, &work, TWIN, b"")
 }
 
-/// Moves a complete copy into its target, which may have only empty directories.
-pub(super) fn put_in_place(fs: &dyn Fs, copy: &TreeCopy) -> nfs_compat::Result<()> {
+/// Moves a complete copy into its target, which may have only empty directories. `home` is relative to the copy.
+pub(super) fn put_in_place(fs: &dyn Fs, copy: &TreeCopy, home: Option<&Path>) -> nfs_compat::Result<()> {
     for entry in tree_copy::list(fs, &copy.to)? {
         remove_empty_tree(fs, &copy.to.join(entry.name))?;
     }
     publish(fs, work_directory(copy), TWIN, b"")?;
 
-    // The journal makes it a home, so it comes last.
-    let mut entries = fs.read_dir(&copy.staging)?;
-    entries.sort_by_key(|entry| entry.name == ".roost");
-    for entry in entries {
-        fs.rename(&copy.staging.join(&entry.name), &copy.to.join(&entry.name))?;
-    }
+    move_entries(fs, &copy.staging, &copy.to, home, JournalOrder::Last)?;
 
     // The operator may have created the target with another owner.
-    let _ = fs.copy_permissions(&copy.from, &copy.to);
-    fs.sync_dir(&copy.to)?;
-    fs.sync_dir(&copy.staging)
+    for below in home.unwrap_or(Path::new("")).ancestors() {
+        let _ = fs.copy_permissions(&copy.from.join(below), &copy.to.join(below));
+    }
+    fs.sync_dir(&copy.to)
+}
+
+/// The journal makes a directory a home, so it must not be there while any mail is missing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum JournalOrder {
+    First,
+    Last,
+}
+
+/// Moves all but [what stays](tree_copy::list). A `home` further inside, as with `maildir:~/..`, can have such files too.
+fn move_entries(
+    fs: &dyn Fs,
+    from: &Path,
+    to: &Path,
+    home: Option<&Path>,
+    order: JournalOrder,
+) -> nfs_compat::Result<()> {
+    if !fs.exists(to)? {
+        fs.create_dir(to)?;
+        fs.sync_dir(to.parent().unwrap_or(to))?;
+    }
+
+    let home_below = |entry: &DirEntry| {
+        home?.strip_prefix(&entry.name).ok().filter(|_| entry.kind == EntryKind::Directory)
+    };
+    let mut entries = tree_copy::list(fs, from)?;
+    entries.sort_by_key(|entry| {
+        (entry.name == ".roost" || home_below(entry).is_some()) == (order == JournalOrder::Last)
+    });
+    for entry in entries {
+        let source = from.join(&entry.name);
+        let target = to.join(&entry.name);
+        if let Some(rest) = home_below(&entry) {
+            move_entries(fs, &source, &target, Some(rest), order)?;
+            // It stays if it has a deleted account's files.
+            let _ = fs.remove_dir(&source);
+        } else {
+            fs.rename(&source, &target)?;
+        }
+    }
+
+    fs.sync_dir(to)?;
+    fs.sync_dir(from)
 }
 
 /// Another program may still write to the old place. Both times are from the file server's clock.
@@ -279,19 +323,4 @@ fn find_changed(fs: &dyn Fs, place: &Path, work: &Path) -> nfs_compat::Result<Op
     let is_emptied = tree_copy::list(fs, place)?.is_empty();
     let has_new_name = !is_emptied && fs.fresh_dir_metadata(place)?.modified > since;
     Ok(changed.or_else(|| has_new_name.then(|| Unproven(place.to_owned()))))
-}
-
-fn move_into_bin(fs: &dyn Fs, place: &Path, bin: &Path) -> nfs_compat::Result<()> {
-    if !fs.exists(bin)? {
-        fs.create_dir(bin)?;
-        fs.sync_dir(bin.parent().unwrap_or(bin))?;
-    }
-
-    // Without its journal, nobody takes the rest for the home.
-    let mut entries = tree_copy::list(fs, place)?;
-    entries.sort_by_key(|entry| entry.name != ".roost");
-    for entry in entries {
-        fs.rename(&place.join(&entry.name), &bin.join(&entry.name))?;
-    }
-    fs.sync_dir(place)
 }

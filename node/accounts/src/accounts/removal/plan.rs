@@ -17,6 +17,7 @@ use model::AccountId;
 use nfs_compat::{Error, ErrorKind, Fs, IfPresent as _, Result, publish};
 use serde::{Deserialize, Serialize};
 use store::body::Body;
+use store::destroy::DELETED_PREFIX;
 
 use super::aside::{OWNER, Periods, Remains, RemainsKind};
 use super::kept_account::KeptAccount;
@@ -26,7 +27,6 @@ use crate::accounts::error::AccountError;
 use crate::accounts::homes::storage::SiteStorage;
 use crate::accounts::homes::{files, owners};
 use crate::time;
-use crate::volume::tree_copy::DELETED_PREFIX;
 
 const PLAN: &str = "plan";
 

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use account::handle::AccountHandle as _;
+use account::{Maintenance, Refused};
 use auth::UserName;
 use model::Epoch;
 use store::destroy::Removals;
@@ -119,7 +120,7 @@ impl LiveMove<'_> {
             Err(error) => return moved.map_or_else(|first| Ok(Err(first)), |()| Err(error)),
         };
 
-        let needed = account.needed_bases().await.map_err(AccountError::from)?;
+        let needed = prepare_clear_up(&account).await?;
         let directory = Arc::clone(&self.lifecycle.directory);
         let has_moved = moved.is_ok();
         let clear_up = move || {
@@ -294,6 +295,16 @@ impl LiveMove<'_> {
             () = hung => Err(store::volume_io::NotRun::Suspended.into()),
             done = self.lifecycle.threads.run(Whose::Node, class, work) => done?,
         }
+    }
+}
+
+/// Returns the bases that must not be destroyed. The other side of the move is about to lose its files, so a node whose
+/// catalog is behind must fail to open it.
+pub(super) async fn prepare_clear_up(account: &Arc<Account>) -> Result<Vec<Arc<str>>, AccountError> {
+    match account.request(Maintenance::OutdateCopies.into()).await {
+        // Clearing up may be what makes room.
+        Ok(_) | Err(Refused::NoSpace(_)) => Ok(account.needed_bases().await?),
+        Err(refused) => Err(refused.into()),
     }
 }
 

@@ -9,13 +9,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use account::handle::AccountHandle as _;
 use auth::{UserName, UserRecord};
 use catalog::{AccountRecord, Entry, NamingCause};
 use model::user::account_id;
 use store::destroy::Removals;
 
-use super::live_move::{LiveMove, MoveControl};
+use super::live_move::{LiveMove, MoveControl, prepare_clear_up};
 use super::{AccountAdminError, DEBOUNCE, Lifecycle};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
@@ -282,7 +281,7 @@ impl Lifecycle {
         }
 
         let account = self.open_stored(key).await?;
-        let needed = account.needed_bases().await.map_err(AccountError::from)?;
+        let needed = prepare_clear_up(&account).await?;
         let directory = Arc::clone(&self.directory);
         let clear_up = move || directory.clear_up_move(&account, Removals::SinceMove(&needed));
         Ok(self.threads.run(Whose::Node, IoClass::Background, clear_up).await?)

@@ -31,7 +31,7 @@ pub(crate) struct NodeWatch<'a> {
 }
 
 impl<'a> NodeWatch<'a> {
-    /// Chooses a node of the first site, once two of them take accounts. It leads in half of the episodes.
+    /// Chooses a node of the first site, once two of them take accounts. If it votes, it leads in half of the episodes.
     pub(crate) fn begin(site: &'a Site, rng: &mut SeedRng) -> Result<Self> {
         let mut fit = eventually(|| fit_nodes(site)).context("before the fault")?;
         let host = fit.swap_remove(rng.index(fit.len()));
@@ -48,7 +48,10 @@ impl<'a> NodeWatch<'a> {
             eventually(|| site.visit(&watch.others[0], account))?;
         }
         if rng.once_in(2) {
-            eventually(|| site.admin(console, &["cluster", "transfer-leader", &node]))?;
+            eventually(|| match site.admin(console, &["cluster", "transfer-leader", &node]) {
+                Err(error) if error.to_string().contains("does not vote") => Ok(()),
+                transferred => transferred.map(drop),
+            })?;
         }
         eventually(|| site.admin(console, &["check"])).context("before the fault")?;
         Ok(watch)

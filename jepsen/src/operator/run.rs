@@ -165,6 +165,10 @@ impl Run {
         let mut people = self.model().people.clone();
         people.retain(|person| person.account == Account::Live && !person.is_merging && is_suitable(person));
         people.retain(|person| person.managed_at.is_none_or(|site| self.is_active(site)));
+        // The other site gives up a name that no pattern shares only while its user database shows that very rename.
+        let may_await_rename =
+            |person: &Person| person.managed_at.is_some() && person.name.ends_with(".test");
+        people.retain(|person| self.outage.is_none() || !may_await_rename(person));
 
         let person = self.rng.pick(&people)?.clone();
         let site = person.managed_at.unwrap_or_else(|| self.pick_active_site());

@@ -17,6 +17,8 @@ use crate::volume::nfs_traffic::VolumeProbeKind;
 
 /// Shorter than the time that another node waits for the list.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
+/// A node whose root hangs must still give its view.
+const CATALOG_WAIT: Duration = Duration::from_millis(500);
 
 /// Each node's share is its own view, without the accounts.
 #[derive(Serialize)]
@@ -94,6 +96,9 @@ impl SiteOperation for ListVolumes {
                 directory.accounts_by_volume()
             };
             counts = running.services.threads.run(Whose::Node, IoClass::Command, count).await?;
+        } else {
+            // With an older catalog, the next lookup would bring back a volume that has just been forgotten.
+            let _ = tokio::time::timeout(CATALOG_WAIT, running.services.lifecycle.refresh_catalog()).await;
         }
 
         let ((), replies) = tokio::join!(

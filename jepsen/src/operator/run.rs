@@ -160,6 +160,13 @@ impl Run {
         if self.outage == Some(Outage::Stopped(site)) { other(site) } else { site }
     }
 
+    /// An account that is adopted again is a new one, which the earlier backups do not have.
+    pub(super) fn forget_backups(&mut self) {
+        for site in &mut self.sites {
+            site.has_backup = false;
+        }
+    }
+
     /// Picks a person with a live account, and a site that knows of all earlier commands about it.
     pub(super) fn pick_target(&mut self, is_suitable: impl Fn(&Person) -> bool) -> Option<Target> {
         let mut people = self.model().people.clone();

@@ -107,6 +107,7 @@ pub(super) fn hand_back_and_adopt(run: &mut Run) -> Result<Step> {
         outcome => drop(outcome?),
     }
     run.model().people[person.id].app_password = None;
+    run.forget_backups();
 
     run.clients.resume();
     run.sites[site].roost(&format!("adopt other-server --user {user}"))?;

@@ -94,6 +94,8 @@ fn switch_again(run: &mut Run, site: SiteId) -> Result<()> {
     for person in run.model().people.iter_mut().filter(|person| !person.has_left) {
         person.app_password = None;
     }
+    run.forget_backups();
+
     run.sites[site].start()?;
     run.sites[site].roost("adopt -A").map(drop)
 }

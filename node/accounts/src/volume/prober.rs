@@ -180,7 +180,10 @@ impl VolumeProber {
             incoming.write(PROBE_TEXT)?;
             return Ok(incoming.finish().map(drop)?);
         }
-        write_probe_file(fs, &directory.join(format!("probe-{}", self.node)))
+
+        // A second mount of the volume is probed at the same time.
+        let name = format!("probe-{}-{}", self.node, store::location::claim_name(&volume.path));
+        write_probe_file(fs, &directory.join(name))
     }
 }
 

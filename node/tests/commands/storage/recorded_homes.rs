@@ -121,6 +121,34 @@ fn a_lookup_from_before_a_move_does_not_take_the_account_back() {
 }
 
 #[test]
+fn a_store_outside_its_home_follows_its_user_to_a_second_mount_point() {
+    for (format, store) in [("maildir", "ada"), ("mdbox", "ada"), ("maildir", "stores/ada")] {
+        let Some(mounts) = Mounts::of(&["v", "w"]) else { return };
+        let entry = |volume| {
+            let volume = mounts.path(volume);
+            format!("{ADA}:{{PLAIN}}secret::::{volume}/ada/home::userdb_mail={format}:{volume}/{store}\n")
+        };
+        let mut node = Node::start();
+        node.set_users(entry("v"));
+        deliver(&node, ADA, "old");
+
+        mounts.unmount("w");
+        shell(&node, &format!("mount --bind {} {}", mounts.path("v"), mounts.path("w")));
+        node.set_users(entry("w"));
+        deliver(&node, ADA, "later");
+        wait_for_verdict(&node, "OK: well");
+        node.roost(&["account", "relocate", "-A"]).ok();
+
+        mounts.unmount("v");
+        node.roost(&["volume", "forget", &mounts.path("v")]).ok();
+        node.restart_adding("");
+        deliver(&node, ADA, "new");
+        assert_eq!(node.inbox_subjects(ADA), ["old", "later", "new"]);
+        wait_for_verdict(&node, "OK: well");
+    }
+}
+
+#[test]
 fn two_users_who_get_one_home_keep_their_own_accounts() {
     for shared in ["w/x", "v/ada"] {
         let Some(mounts) = Mounts::of(&["v", "w"]) else { return };

@@ -15,6 +15,7 @@ use super::directory::AccountDirectory;
 use super::files::{self, names};
 use super::relocation::{can_rename, is_vacant};
 use super::resolve::KEPT_HOMES;
+use super::side_files::is_same_directory;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::volume::tree_copy;
@@ -134,13 +135,16 @@ impl AccountDirectory {
     /// Whether the copy has each of the account's files in full, as it has not while `rsync` is at work. Blocking.
     pub fn is_complete_copy(&self, entry: &Entry, copy: &Path) -> bool {
         let Some(home) = self.other_home(entry, copy) else { return true };
+        let fs = &*self.owners.fs_of(entry.record.id());
+
         // The copy's note still names the store around the old home, which the operator is about to remove.
         if self.recorded_places(entry).iter().skip(1).any(|store| self.is_inside(&home, store)) {
-            self.note_unused_copy(entry, copy);
+            if !matches!(is_same_directory(fs, &home, copy), Ok(true)) {
+                self.note_unused_copy(entry, copy);
+            }
             return false;
         }
 
-        let fs = &*self.owners.fs_of(entry.record.id());
         let mut compare = |path: &Path, found: Option<Metadata>| {
             let is_disposable =
                 path.parent().is_some_and(|parent| parent.ends_with(".roost") || parent.ends_with("tmp"))

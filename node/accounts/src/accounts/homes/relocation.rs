@@ -11,6 +11,7 @@ use auth::UserRecord;
 use catalog::{Entry, Placement};
 use model::AccountId;
 use nfs_compat::{EntryKind, Error, Fs};
+use store::destroy::MOVE_PREFIX;
 
 use super::AccountLocation;
 use super::claims::HeldPlace;
@@ -21,6 +22,7 @@ use super::places::{Place, PlaceKind, record_move};
 use super::volume_move::put_in_place;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::volume::claim;
 use crate::volume::tree_copy::{self, TreeCopy};
 
 /// How far below a home other users' stores are looked for.
@@ -31,6 +33,25 @@ pub struct Move {
     pub kind: PlaceKind,
     pub from: PathBuf,
     pub to: PathBuf,
+}
+
+impl Move {
+    /// Whether both paths lead to one directory, as through a second mount, so that only the records have to change.
+    /// A clone of the volume has the same inodes, but lacks a file that is made now.
+    fn is_in_place(&self, fs: &dyn Fs) -> nfs_compat::Result<bool> {
+        let inode = |path| {
+            fs.metadata(path).ok().filter(|found| found.kind == EntryKind::Directory).map(|it| it.inode)
+        };
+        if inode(&self.from).is_none_or(|own| inode(&self.to) != Some(own)) {
+            return Ok(false);
+        }
+
+        let probe = format!("{MOVE_PREFIX}{}", claim::random_id());
+        fs.create(&self.from.join(&probe))?;
+        let is_seen = fs.exists(&self.to.join(&probe));
+        fs.unlink_auxiliary(&self.from.join(&probe))?;
+        is_seen
+    }
 }
 
 /// What one account needs to follow its name or its entry.
@@ -206,6 +227,10 @@ impl AccountDirectory {
         let mut copied = Vec::new();
         for step in plan.copyable_moves() {
             let fs = &*account.fs;
+            if step.is_in_place(fs)? {
+                continue;
+            }
+
             let inner_home =
                 account.home().strip_prefix(&step.from).ok().filter(|_| step.kind != PlaceKind::Home);
             if self.crosses_mounts(&step.from, &step.to)
@@ -328,6 +353,8 @@ impl AccountDirectory {
                 self.claim_unused(&step.to, account.id)?;
             }
             put_in_place(&*account.fs, copy, location.home.strip_prefix(&step.from).ok())?;
+        } else if step.is_in_place(&*account.fs)? {
+            account.granted_epoch()?;
         } else if step.kind == PlaceKind::Home {
             self.move_home(account, &step.from, &step.to)?;
         } else if !self.has_moved(account, entry, step)? {

@@ -66,7 +66,7 @@ impl Selector {
         let mut table = Table::default();
         let mut stored = BTreeSet::new();
         for entry in local {
-            if entry.stored().is_some() && !entry.is_deletion_pending() {
+            if has_files(&entry) {
                 stored.insert(AccountKey::of(&entry));
             }
             table.merge(entry);
@@ -202,9 +202,7 @@ impl Selector {
                 {
                     plan.selected.push(self.select(entry)?)
                 }
-                None if entry.stored().is_some() && !self.stored.contains(&current) => {
-                    plan.problems.push(lacking)
-                }
+                None if has_files(&entry) && !self.stored.contains(&current) => plan.problems.push(lacking),
                 None => plan.notes.push(lacking),
             }
         }
@@ -254,6 +252,11 @@ impl Selector {
     }
 }
 
+/// While a deletion is pending, the placement is that of the name's former account.
+fn has_files(entry: &Entry) -> bool {
+    entry.stored().is_some() && !entry.is_deletion_pending()
+}
+
 /// The backup's record of an account that this site has, as far as it may be merged.
 fn reconcile(local: &Entry, mut saved: AccountRecord, notes: &mut Vec<String>) -> Option<AccountRecord> {
     let user = local.user();
@@ -285,4 +288,48 @@ fn lineage(record: &AccountRecord) -> Vec<AccountKey> {
     let last: Option<Generation> = record.created.map(|created| created.generation);
     let generations = last.into_iter().chain(record.revived_from());
     generations.map(|generation| AccountKey { id: record.id(), generation }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use backup::{Directory, IfMissing};
+    use catalog::Placement;
+    use nfs_compat::DiskFs;
+    use store::transform::Encoding;
+
+    use super::*;
+
+    #[test]
+    fn a_name_that_was_deleted_and_used_again_has_lost_no_backup() {
+        let mut record = AccountRecord::new(UserName::parse("ada@example.org", None).unwrap());
+        record.create(1);
+        record.delete(2, None, None, DeletionCause::Command);
+        record.create(3);
+        let placement = Placement {
+            generation: 0,
+            version: 1,
+            named_at_us: 0,
+            alias: None,
+            home: "example.org/ada".into(),
+            is_default_home: true,
+            store: None,
+            mail: None,
+        };
+        let entry = Entry { record, applied: 0, placement: Some(placement) };
+
+        let directory = tempfile::tempdir().unwrap();
+        let tree = Arc::new(Directory::new(Arc::new(DiskFs::new()), directory.path().into()));
+        let backups =
+            Repository::open_for_writing(tree, Encoding::default(), "a", IfMissing::Create).unwrap();
+        let Ok(plan) =
+            Selector::read(backups, vec![entry], &RestoreOptions::default()).and_then(|all| all.plan(None))
+        else {
+            panic!("there is no plan");
+        };
+
+        assert_eq!(plan.problems, [""; 0]);
+        assert_eq!(plan.notes, ["ada@example.org: the account has no backup"]);
+    }
 }

@@ -19,7 +19,7 @@ use crate::server::privileges::{self, RunAs};
 use crate::server::reconfigure::{follow_settings, reload_socket};
 use crate::server::rehearsal::{self, Scratch};
 use crate::server::sockets::{self, Sockets};
-use crate::server::{Misconfigured, Stop, options};
+use crate::server::{Misconfigured, Stop, options, peer_addresses};
 use crate::settings::node_file::NodeFile;
 use crate::telemetry::{activity, dovecot_syslog, logging};
 use crate::volume::{claim, startup_check};
@@ -171,6 +171,7 @@ fn confined_runtime(
         .context("cannot enter the sandbox")
         .map_err(Misconfigured::of)?;
 
+    peer_addresses::resume(&config.node.state_dir);
     keys.log_unreadable(&DiskFs::new());
     if let Some((what, change)) = FileLimit::current().shortage(config.limits.connections) {
         tracing::warn!("{what}: {change}");

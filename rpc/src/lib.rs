@@ -14,7 +14,7 @@ mod read_ahead;
 pub mod relay;
 pub mod release;
 pub mod replication;
-mod resolver;
+pub mod resolver;
 mod revocation;
 mod status;
 pub mod tls;

@@ -23,6 +23,7 @@ pub(crate) mod join_site;
 mod keep_claim;
 pub(crate) mod mark_restored;
 pub mod options;
+pub mod peer_addresses;
 pub mod peer_listener;
 pub(crate) mod preflight;
 pub mod privileges;

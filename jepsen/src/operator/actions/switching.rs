@@ -40,6 +40,11 @@ pub(super) fn go_back(run: &mut Run) -> Result<Step> {
 
     run.sites[site].roost("release -A --hand-back")?;
     run.model().hand_back(site);
+    if run.sites[site].settings.format != "maildir" {
+        for person in run.clients.users_at(site) {
+            run.model().dovecot_has_stored(person.id);
+        }
+    }
     run.sites[site].stop()?;
     let seen = run.sites[site].with_dovecot(|| {
         check_all_kept(run, site, &people, &before)?;

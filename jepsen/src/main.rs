@@ -10,6 +10,7 @@ use jepsen::lab;
 use jepsen::operator;
 use jepsen::server::{Kind, Setup};
 use jepsen::shared;
+use jepsen::site::volumes::Homes;
 use jepsen::site::{self, bystanders, neighbours, newcomers, rollback, takeover, trees, versions};
 use jepsen::workload::garbage::{self, Verdict};
 use jepsen::workload::{bugs, kill, load, lock};
@@ -118,6 +119,9 @@ enum Workload {
         vers: lab::Version,
         #[arg(long, value_enum, default_value = "kernel")]
         file_server: lab::FileServer,
+        /// Make each home a mount of its own, which autofs makes and expires
+        #[arg(long)]
+        automount: bool,
         #[command(flatten)]
         options: site::Options,
         /// Run this many times, with consecutive seeds
@@ -220,8 +224,9 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Workload::Garbage { case } => garbage(kind, case.as_deref())?,
         Workload::Site { options, slices, list } => return site(&options, slices, list.as_deref()),
-        Workload::Nfs { vers, file_server, options, slices, list } => {
-            let options = site::Options { nfs: Some(vers), file_server, ..options };
+        Workload::Nfs { vers, file_server, automount, options, slices, list } => {
+            let homes = if automount { Homes::Automounted } else { Homes::OnRoot };
+            let options = site::Options { nfs: Some(vers), file_server, homes, ..options };
             return site(&options, slices, list.as_deref());
         }
         Workload::Operator { options } if options.volumes => {

@@ -8,6 +8,7 @@
 //! - A missing prerequisite is always reported ([`MissingPrerequisite`]).
 
 pub mod disk;
+pub(crate) mod name_servers;
 mod namespaces;
 pub mod network;
 

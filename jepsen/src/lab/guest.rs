@@ -46,7 +46,7 @@ impl Role {
     fn modules(self) -> &'static [&'static str] {
         match self {
             Self::Server => &["overlay", "nfsd"],
-            Self::Client => &["overlay", "nfsv3", "nfsv4", "sch_netem"],
+            Self::Client => &["overlay", "nfsv3", "nfsv4", "autofs4", "sch_netem"],
         }
     }
 

@@ -32,6 +32,8 @@ pub use guest::{Export, Guest};
 pub use process::GuestProcess;
 
 pub const MOUNT_POINT: &str = "/mnt/nfs";
+/// The directory of the automounted homes.
+pub const AUTOMOUNTED: &str = "/mnt/homes";
 pub const DISK: &str = "/srv/disk";
 /// The host number of the file server.
 pub const SERVER: HostNumber = 0;
@@ -89,6 +91,10 @@ impl Drop for Lab {
     }
 }
 
+fn automounter_log(client: &Guest) -> String {
+    format!("automount-{}.log", client.address())
+}
+
 /// Returns the first missing prerequisite for a lab, if any.
 pub fn missing() -> Option<MissingPrerequisite> {
     const TOOLS: [(&str, &str); 2] = [("apt-get", "apt"), ("dpkg", "dpkg")];
@@ -115,6 +121,7 @@ pub struct Lab {
     version: Version,
     server: Guest,
     clients: Vec<Guest>,
+    has_automounter: bool,
 }
 
 impl Lab {
@@ -139,7 +146,7 @@ impl Lab {
         let server = Guest::make(SERVER, Role::Server, &common)?;
         let clients: anyhow::Result<Vec<Guest>> =
             (1..=clients).map(|number| Guest::make(number, Role::Client, &common)).collect();
-        let lab = Self { common, version, server, clients: clients? };
+        let lab = Self { common, version, server, clients: clients?, has_automounter: false };
         for guest in lab.guests() {
             guest.boot()?;
         }
@@ -199,7 +206,56 @@ impl Lab {
             last.is_ok().then_some(())
         });
         last.and_then(|_| done.context("the file server does not respond"))
-            .context("the export can't be mounted")
+            .context("the export can't be mounted")?;
+        if self.has_automounter { self.start_automounter(client) } else { Ok(()) }
+    }
+
+    /// Creates the homes `user0` and so on, which each client mounts below [`AUTOMOUNTED`] while they are in use.
+    pub fn automount_homes(&mut self, count: usize) -> anyhow::Result<()> {
+        let homes: String = (0..count).map(|number| format!(" {EXPORT}/homes/user{number}")).collect();
+        self.server.shell(&format!("mkdir -p{homes} && chown nobody{homes}"), RECONNECT_TIMEOUT)?;
+
+        self.has_automounter = true;
+        self.clients.iter().try_for_each(|client| self.start_automounter(client))
+    }
+
+    /// A home expires after a second. The automounter looks for its modules and for `mount.nfs` at fixed paths.
+    fn start_automounter(&self, client: &Guest) -> anyhow::Result<()> {
+        let tools = self.common.tools.root.display();
+        let homes = Path::new(self.version.path()).join("homes/&");
+        let map = format!("* -vers={} {}:{}", self.version.name(), self.server.address(), homes.display());
+        let line = format!(
+            "for d in /usr/lib/x86_64-linux-gnu /usr/sbin; do \
+               mount -t overlay -o lowerdir=$d:{tools}$d$([ $d != /usr/sbin ] || echo :{tools}/sbin) overlay $d; \
+             done; \
+             echo '{AUTOMOUNTED} /etc/auto.homes --timeout=1 --negative-timeout=1' > /etc/auto.master; \
+             echo '{map}' > /etc/auto.homes; \
+             setsid automount --foreground --verbose >> /run/share/{log} 2>&1 & \
+             until grep -q ' {AUTOMOUNTED} autofs' /proc/mounts; do sleep 0.1; done",
+            log = automounter_log(client),
+        );
+        client.shell(&line, RECONNECT_TIMEOUT).map(drop)
+    }
+
+    /// How often a home has expired on any client.
+    pub fn expired_homes(&self) -> anyhow::Result<usize> {
+        let count = |client| {
+            Ok(std::fs::read_to_string(self.shared(&automounter_log(client)))?.matches("expired /").count())
+        };
+        self.clients.iter().map(count).sum()
+    }
+
+    /// The homes that are mounted, each with its client's address.
+    pub fn mounted_homes(&self) -> anyhow::Result<Vec<String>> {
+        let mut mounted = Vec::new();
+        for client in &self.clients {
+            let table = client.shell("cat /proc/mounts", RECONNECT_TIMEOUT)?;
+            let points = table.lines().filter_map(|line| line.split(' ').nth(1)?.strip_prefix(AUTOMOUNTED));
+            mounted.extend(
+                points.filter(|home| !home.is_empty()).map(|home| format!("{}{home}", client.address())),
+            );
+        }
+        Ok(mounted)
     }
 
     /// Boots a guest that is off, and mounts the export if it is a client.

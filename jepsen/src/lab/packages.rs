@@ -15,7 +15,7 @@ use anyhow::{Context as _, bail};
 use super::processor;
 use crate::hosts::tool;
 
-const PACKAGES: [&str; 20] = [
+const PACKAGES: [&str; 22] = [
     "user-mode-linux",
     "nfs-common",
     "nfs-kernel-server",
@@ -35,6 +35,8 @@ const PACKAGES: [&str; 20] = [
     "libk5crypto3",
     "libkrb5support0",
     "libcap2",
+    "autofs",
+    "libxml2",
     // Used as an external Maildir writer on the same mount.
     "procmail",
 ];

@@ -23,12 +23,15 @@ use clap::ValueEnum;
 use parking_lot::FairMutex;
 use testkit::wait;
 
+use crate::external::find;
 use crate::hosts::HostNumber;
+use crate::hosts::name_servers::Service;
 use crate::hosts::network::Firewall;
 use crate::isolation::Machines;
 use crate::rng::SeedRng;
 use crate::site::commands::has_cluster_command;
 use crate::site::node::faketime;
+use crate::site::user_database::SQLITE;
 use crate::site::{Options, Site};
 use crate::workload::bystander::homes::obstacle;
 use unfit::Unfitness;
@@ -113,6 +116,12 @@ pub enum Kind {
     NodeReject,
     /// Kill one node every 8 s
     NodeCrashLoop,
+    /// Make each query of one node's user database fail
+    NodeQueries,
+    /// Silence the first name server, and restart a node
+    NamesSlow,
+    /// Silence all name servers, and restart a node
+    NamesDead,
     /// Break a post-login program for 30 s
     LoginProgram,
     /// Move accounts between nodes
@@ -190,7 +199,13 @@ impl Kind {
     fn is_node_fault(self) -> bool {
         self.needs_own_mounts()
             || matches!(self, Self::NodeStateHang | Self::NodePeerCut | Self::NodeFlap | Self::NodeStarve)
-            || matches!(self, Self::NodeDrop | Self::NodeReject | Self::NodeCrashLoop)
+            || matches!(self, Self::NodeDrop | Self::NodeReject | Self::NodeCrashLoop | Self::NodeQueries)
+            || self.needs_names()
+    }
+
+    /// Whether the nodes have to know each other by name.
+    pub(crate) fn needs_names(self) -> bool {
+        matches!(self, Self::NamesSlow | Self::NamesDead)
     }
 
     /// Such mounts keep the disk busy, so the run must not cut its power.
@@ -220,6 +235,7 @@ impl Kind {
                 &[Testbed::Hosts, Testbed::Sites]
             }
             Self::NodeDrop | Self::NodeReject | Self::NodeCrashLoop => &[Testbed::Hosts, Testbed::Sites],
+            Self::NodeQueries | Self::NamesSlow | Self::NamesDead => &[Testbed::Hosts, Testbed::Sites],
             // A node that is stopped while its mail volume is unreachable cannot hand over in time.
             Self::Rolling | Self::Voters => &[Testbed::Hosts, Testbed::Sites],
             Self::Slow | Self::Cable | Self::Boot | Self::Clock => &[Testbed::Hosts, Testbed::Sites],
@@ -262,7 +278,8 @@ impl Kind {
                 return None;
             }
             Self::NodeDrop | Self::NodeReject | Self::NodeCrashLoop => return None,
-            Self::VolumeUnmount | Self::VolumeFull => return None,
+            Self::NodeQueries => return find(SQLITE).is_none().then(|| format!("{SQLITE} is not installed")),
+            Self::VolumeUnmount | Self::VolumeFull | Self::NamesSlow | Self::NamesDead => return None,
             Self::Move => "move",
             Self::Drain => "drain",
             Self::Leader => "transfer-leader",
@@ -412,6 +429,9 @@ impl Lane<'_> {
             Kind::NodeDrop => self.make_unfit(Unfitness::Firewalled(Firewall::Drops)),
             Kind::NodeReject => self.make_unfit(Unfitness::Firewalled(Firewall::Rejects)),
             Kind::NodeCrashLoop => self.make_unfit(Unfitness::Crashing),
+            Kind::NodeQueries => self.make_unfit(Unfitness::FailingQueries),
+            Kind::NamesSlow => self.trouble_names(Service::Slow),
+            Kind::NamesDead => self.trouble_names(Service::Dead),
             Kind::LoginProgram => self.break_login_program(),
             Kind::Move => self.moves(),
             Kind::Drain => self.drain(),

@@ -106,15 +106,19 @@ impl Lane<'_> {
         Ok(())
     }
 
-    /// Fills the export. No node may exit, and a node that starts meanwhile must serve reads or wait.
+    /// Fills the export. A user must be able to delete mail. No node may exit, and a node that starts meanwhile must serve reads or wait.
     pub(super) fn export_full(&mut self) -> anyhow::Result<()> {
         let lab = self.site.lab()?;
+        let _without_network_faults = self.network.lock();
+        lab.wait_writable()?;
+        self.site.give_mail_to_delete()?;
+
         self.site.fault("export-full", &[SERVER], Begins);
-        let filled = lab.server().shell(FILL, TIMEOUT);
+        let filled = lab.server().shell(FILL, TIMEOUT).and_then(|_| self.site.delete_mail());
         self.sleep_between(2_000, 15_000);
         lab.server().shell(FREE, TIMEOUT)?;
         self.site.fault("export-full", &[SERVER], Ends);
-        filled.map(drop)
+        filled
     }
 
     /// Makes the export read-only. No node may exit, and a node that starts meanwhile must serve reads or

@@ -16,10 +16,11 @@ use super::Lane;
 use super::volumes::{cover_with_fuse, detach};
 use crate::history::Phase::{Begins, Ends};
 use crate::hosts::HostNumber;
+use crate::hosts::name_servers::Service;
 use crate::hosts::network::Firewall;
 use crate::lab::SERVER;
-use crate::site::Site;
 use crate::site::node_watch::NodeWatch;
+use crate::site::{Site, user_database};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Unfitness {
@@ -34,6 +35,7 @@ pub(super) enum Unfitness {
     Starved,
     Firewalled(Firewall),
     Crashing,
+    FailingQueries,
 }
 
 impl Lane<'_> {
@@ -46,6 +48,25 @@ impl Lane<'_> {
         site.fault(&kind, &[watch.host], Begins);
         let held = unfitness.hold(site, watch.host, || watch.check_troubled(unfitness.cause()));
         site.fault(&kind, &[watch.host], Ends);
+        held.and_then(|()| watch.check_recovered())
+    }
+
+    /// The trouble strikes all nodes, and the one that restarts has looked up no name yet.
+    pub(super) fn trouble_names(&mut self, service: Service) -> Result<()> {
+        let site = self.site;
+        let kind = format!("name servers: {service:?}");
+        let _without_network_faults = self.network.lock();
+        let watch = NodeWatch::begin(site, &mut self.rng)?;
+
+        site.fault(&kind, &[], Begins);
+        site.name_servers()?.set(service);
+        let held = watch.beside_users(&kind, || {
+            site.take_down(watch.host, &kind)?;
+            site.bring_up(watch.host, &kind)?;
+            watch.check_rejoined()
+        });
+        site.name_servers()?.set(Service::Sound);
+        site.fault(&kind, &[], Ends);
         held.and_then(|()| watch.check_recovered())
     }
 }
@@ -61,6 +82,7 @@ impl Unfitness {
             Self::Starved => "processor",
             Self::Firewalled(_) => "is down",
             Self::Crashing => "keeps crashing",
+            Self::FailingQueries => "no such table",
         }
     }
 
@@ -134,6 +156,11 @@ impl Unfitness {
                 sleep(Duration::from_secs(8));
                 Ok(())
             }),
+            Self::FailingQueries => {
+                let database = site.node(host)?.user_database();
+                user_database::run(&database, "ALTER TABLE users RENAME TO away")?;
+                work().and(user_database::run(&database, "ALTER TABLE away RENAME TO users"))
+            }
         }
     }
 }

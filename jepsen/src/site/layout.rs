@@ -12,8 +12,9 @@ use testkit::roost::{TOKEN, create_ca, issue_certificate, run_as};
 
 use super::node::Node;
 use super::volumes::Homes;
-use super::{Options, volume_watch};
+use super::{Options, user_database, volume_watch};
 use crate::hosts::HostNumber;
+use crate::hosts::name_servers::name_of;
 use crate::nemesis::Kind;
 use crate::server::edge::Edge;
 use crate::server::roost_binary;
@@ -116,7 +117,7 @@ fn arbiter_config(dir: &Path, node: &Node, nodes: &[&Node], options: &Options) -
 
 /// The arbiter's entry is the last one.
 fn voters(site: HostNumber, nodes: &[&Node], options: &Options) -> String {
-    members(site, nodes) + if options.arbiter { "arbiter = true\n" } else { "" }
+    members(site, nodes, options) + if options.arbiter { "arbiter = true\n" } else { "" }
 }
 
 fn config(
@@ -126,7 +127,7 @@ fn config(
     options: &Options,
     mail_keys: &str,
 ) -> anyhow::Result<String> {
-    let Options { lease, observe, sites, format, .. } = options;
+    let Options { lease, observe, format, .. } = options;
     let run_as = run_as();
     let (id, name, address) = (node.number, node.name(), node.address());
     let (site, here) = (letter(node.site), dir.display());
@@ -136,24 +137,29 @@ fn config(
     } else {
         String::new()
     };
+    let passdb = if options.nemeses.contains(&Kind::NodeQueries) {
+        user_database::create(&node.user_database(), &users(dir, node.site))?
+    } else {
+        format!("driver = \"passwd-file\"\npath = \"{}\"\n", users(dir, node.site).display())
+    };
+    let sandbox = Homes::of(options).sandbox_keys();
     Ok(format!(
-        "[node]\nid = {id}\nname = \"{name}\"\nstate_dir = \"{state}\"\nadmin_socket = \"{socket}\"\n{run_as}\n\
+        "[node]\nid = {id}\nname = \"{name}\"\nstate_dir = \"{state}\"\nadmin_socket = \"{socket}\"\n{sandbox}{run_as}\n\
          [mail]\nroot = \"{mail}\"\nformat = \"{format}\"\nobserve = \"{observe}\"\n{mail_keys}\n\
          [listen]\nimap = [\"{address}:{IMAP}\"]\nimaps = []\npop3 = [\"{address}:{POP3}\"]\n\
          lmtp = [\"{address}:{LMTP}\"]\nadmin_http = [\"{address}:{HTTP}\"]\npeer = \"{address}:{PEER}\"\n\n\
-         [auth]\nplaintext_without_tls = \"always\"\n\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"{users}\"\n\n\
+         [auth]\nplaintext_without_tls = \"always\"\n\n[[auth.passdb]]\n{passdb}\n\
          {program}[limits]\ndrain_timeout = \"{drain}s\"\n\n\
          [metrics]\ntoken = \"{TOKEN}\"\n\n[cluster]\nsite = \"{site}\"\nlease = \"{lease}s\"\n{limit}\n\
          [cluster.tls]\nca = \"{here}/pki/ca.pem\"\ncertificate = \"{here}/pki/{site}-{id}.pem\"\n\
          key = \"{here}/pki/{site}-{id}.key\"\n\n{members}{others}",
         mail = node.mail(&mail(dir, node.site)).display(),
-        users = users(dir, node.site).display(),
         limit = options.voters.map(|most| format!("{VOTERS_KEY}{most}\n")).unwrap_or_default(),
         drain = super::node::DRAIN.as_secs(),
         state = node.state().display(),
         socket = node.socket().display(),
         members = voters(node.site, nodes, options),
-        others = replication_config(dir, node.site, nodes, *sites),
+        others = replication_config(dir, node.site, nodes, options),
     ))
 }
 
@@ -170,29 +176,33 @@ pub(crate) fn set_voters(config: &Path, most: u8) -> anyhow::Result<()> {
 }
 
 /// Starts an edge that has this node's number and serves its whole site.
-pub(super) fn start_edge(dir: &Path, node: &Node, nodes: &[Node]) -> anyhow::Result<Edge> {
+pub(super) fn start_edge(dir: &Path, node: &Node, nodes: &[Node], options: &Options) -> anyhow::Result<Edge> {
     Edge::start(
         dir,
         &letter(node.site).to_string(),
         node.number,
-        &members(node.site, &nodes.iter().collect::<Vec<_>>()),
+        &members(node.site, &nodes.iter().collect::<Vec<_>>(), options),
     )
 }
 
-fn members(site: HostNumber, nodes: &[&Node]) -> String {
+fn peer_address(node: &Node, options: &Options) -> String {
+    let host = if options.has_names() { name_of(node.number) } else { node.address().to_string() };
+    format!("{host}:{PEER}")
+}
+
+fn members(site: HostNumber, nodes: &[&Node], options: &Options) -> String {
     let ours = nodes.iter().filter(|node| node.site == site);
-    let each = ours.map(|node| {
-        let (id, address) = (node.number, node.address());
-        format!("[[cluster.member]]\nid = {id}\npeer = \"{address}:{PEER}\"\n")
-    });
-    each.collect()
+    ours.map(|node| {
+        format!("[[cluster.member]]\nid = {}\npeer = \"{}\"\n", node.number, peer_address(node, options))
+    })
+    .collect()
 }
 
 /// Returns the `[replication]` configuration that describes the peer sites.
-fn replication_config(dir: &Path, own: HostNumber, nodes: &[&Node], sites: HostNumber) -> String {
-    let others = (0..sites).filter(|site| *site != own).map(|site| {
+fn replication_config(dir: &Path, own: HostNumber, nodes: &[&Node], options: &Options) -> String {
+    let others = (0..options.sites).filter(|site| *site != own).map(|site| {
         let there = nodes.iter().filter(|node| node.site == site);
-        let peers: Vec<String> = there.map(|node| format!("{}:{PEER}", node.address())).collect();
+        let peers: Vec<String> = there.map(|node| peer_address(node, options)).collect();
         let (name, ca) = (letter(site), dir.join("pki/ca.pem"));
         format!(
             "[[replication.site]]\nname = \"{name}\"\nslot = {site}\nca = \"{}\"\npeers = {peers:?}\n",

@@ -10,6 +10,7 @@
 //! The seed determines the actions and durations of clients and nemeses, but not the scheduling of threads
 //! and packets.
 
+mod automounts;
 pub mod bystanders;
 mod clients;
 pub(crate) mod commands;
@@ -30,6 +31,7 @@ pub mod run_list;
 pub mod takeover;
 pub mod trees;
 mod uid_replies;
+pub(crate) mod user_database;
 pub mod versions;
 mod visits;
 pub(crate) mod volume_watch;
@@ -51,6 +53,7 @@ use testkit::wait;
 use crate::filesystems::{Filesystem, Servers};
 use crate::history::{Fault, Op, Outcome, Phase, Recorder};
 use crate::hosts::disk::Disk;
+use crate::hosts::name_servers::NameServers;
 use crate::hosts::network::Network;
 use crate::hosts::{self, HostNumber};
 use crate::lab::{self, FileServer, Lab};
@@ -215,6 +218,10 @@ impl Options {
         }
     }
 
+    fn has_names(&self) -> bool {
+        self.nemeses.iter().any(|kind| kind.needs_names())
+    }
+
     pub fn testbed(&self) -> Testbed {
         match self.nfs {
             Some(_) if self.file_server == FileServer::Ganesha => Testbed::Ganesha,
@@ -250,6 +257,7 @@ pub struct Site {
     edges: Vec<Edge>,
     storage: RunStorage,
     pub(crate) network: Network,
+    name_servers: Option<NameServers>,
     /// The number of nodes per site. The first site has the lowest node numbers.
     nodes_each: HostNumber,
     /// The NFS lab, if the nodes run in guests.
@@ -307,6 +315,7 @@ impl Site {
                 (network, Some(Arc::new(lab)))
             }
         };
+        let name_servers = options.has_names().then(|| NameServers::start(dir.path())).transpose()?;
         let servers = options.filesystem.map(|kind| Servers::start(kind, dir.path())).transpose()?;
         let trees = if lab.is_none() && servers.is_none() { options.sites } else { 0 };
         let homes = Homes::of(options);
@@ -344,7 +353,7 @@ impl Site {
         let edges = nodes
             .iter()
             .filter(|_| options.edges)
-            .map(|node| layout::start_edge(dir.path(), node, &nodes))
+            .map(|node| layout::start_edge(dir.path(), node, &nodes, options))
             .collect::<anyhow::Result<Vec<_>>>()?;
         let serving = nodes.iter().filter(|node| !layout::is_arbiter(node, options));
         let arena = SiteClients::new(
@@ -361,6 +370,7 @@ impl Site {
         let partition_seconds = options.apart;
         let site = Self {
             network,
+            name_servers,
             edges,
             nodes_each,
             lab,
@@ -447,6 +457,10 @@ impl Site {
 
     pub fn lab(&self) -> anyhow::Result<&Lab> {
         self.lab.as_deref().context("this site has no file server")
+    }
+
+    pub(crate) fn name_servers(&self) -> anyhow::Result<&NameServers> {
+        self.name_servers.as_ref().context("these nodes use no names")
     }
 
     /// Records a fault or another node event in the history.
@@ -632,9 +646,12 @@ fn make_lab(options: &Options, version: lab::Version, dir: &Path) -> anyhow::Res
     let seen =
         vec![dir.to_owned(), roost.parent().context("the server's binary has no directory")?.to_owned()];
     let guests = options.nodes + options.neighbours;
-    let (lab, network) = Lab::make(guests, version, options.file_server, dir, seen)?;
+    let (mut lab, network) = Lab::make(guests, version, options.file_server, dir, seen)?;
     let line = "mkdir -p /srv/export/mail && chown nobody /srv/export/mail";
     lab.server().shell(line, START_TIMEOUT)?;
+    if Homes::of(options) == Homes::Automounted {
+        lab.automount_homes(volume_watch::accounts(options).end)?;
+    }
     Ok((lab, network))
 }
 

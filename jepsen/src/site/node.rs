@@ -124,6 +124,10 @@ impl Node {
         }
     }
 
+    pub(crate) fn user_database(&self) -> PathBuf {
+        self.dir.join("users.db")
+    }
+
     pub(crate) fn slow_switch(&self) -> PathBuf {
         self.dir.join("slow")
     }

@@ -59,14 +59,29 @@ impl<'a> NodeWatch<'a> {
 
     /// Call it as soon as the fault has begun. The verdict must contain `cause`.
     pub(crate) fn check_troubled(&self, cause: &str) -> Result<()> {
+        self.beside_users(cause, || {
+            eventually(|| self.check_aside())?;
+            eventually(|| self.check_named(cause))
+        })
+    }
+
+    /// Waits until the node serves each user again, and the verdict is well.
+    pub(crate) fn check_rejoined(&self) -> Result<()> {
+        let own =
+            self.site.arena.endpoints.get(usize::from(self.host) - 1).context("the node serves nobody")?;
+        self.users().try_for_each(|account| eventually(|| self.site.visit(own, account)))?;
+        self.check_recovered()
+    }
+
+    /// Has the other nodes serve the users for as long as `work` takes, and limits their waits.
+    pub(crate) fn beside_users(&self, cause: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let is_done = &AtomicBool::new(false);
         std::thread::scope(|scope| {
             let users: Vec<_> = self
                 .users()
                 .map(|account| scope.spawn(move || self.keep_visiting(account, is_done)))
                 .collect();
-            let noticed =
-                eventually(|| self.check_aside()).and_then(|()| eventually(|| self.check_named(cause)));
+            let noticed = work();
             is_done.store(true, Ordering::Release);
 
             let mut longest_wait = Duration::ZERO;

@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 use testkit::client::Failure;
 use testkit::wait;
 
+use super::volumes::Homes;
 use super::{
-    MAILDIR, Options, Site, SiteWorkload, digests, final_read, length, new_accounts, paged, uid_replies,
+    MAILDIR, Options, Site, SiteWorkload, automounts, digests, final_read, length, new_accounts, paged,
+    uid_replies,
 };
 use crate::checker::idle::{SETTLE_TIME, notify_limit};
 use crate::checker::{self, Violation, verdict};
@@ -152,6 +154,9 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         }
         if options.workloads.contains(&SiteWorkload::Cache) {
             violations.extend(site.arena.check_caches());
+        }
+        if site.homes == Homes::Automounted {
+            violations.extend(automounts::check(&site).err().map(|error| format!("automounts: {error:#}")));
         }
         over.store(true, Ordering::Release);
         violations.extend(supervisor.join().unwrap_or_else(|_| vec!["the supervisor panicked".to_owned()]));
@@ -391,6 +396,9 @@ fn failure_report(site: &Site, options: &Options, report: &Report) -> String {
     }
     if let Some(most) = options.voters {
         only.push_str(&format!(" --nodes {} --voters {most}", options.nodes));
+    }
+    if site.homes == Homes::Automounted {
+        only.push_str(" --automount");
     }
     if options.arbiter {
         only.push_str(" --arbiter");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use testkit::client;
 use testkit::client::lmtp::Lmtp;
 use testkit::wait;
@@ -23,6 +23,24 @@ impl Site {
     pub(super) fn visit(&self, node: &NodeEndpoints, account: usize) -> Result<()> {
         self.deliver_and_find(node, account)
             .with_context(|| format!("{} is not served at {}", user(account), node.lmtp.ip()))
+    }
+
+    /// Prepares [`Self::delete_mail`].
+    pub(crate) fn give_mail_to_delete(&self) -> Result<()> {
+        eventually(|| self.visit(&self.arena.endpoints[0], self.watched.start))
+    }
+
+    /// A user empties her INBOX.
+    pub(crate) fn delete_mail(&self) -> Result<()> {
+        let deleted = eventually(|| {
+            let mut imap = self.arena.endpoints[0].imap(self.watched.start, REQUEST_TIMEOUT)?;
+            imap.select("INBOX")?;
+            imap.command("UID STORE 1:* +FLAGS.SILENT (\\Deleted)")?;
+            imap.command("EXPUNGE")?;
+            ensure!(imap.select("INBOX")?.exists == 0, "INBOX still has mail");
+            Ok(imap.logout()?)
+        });
+        deleted.context("a user cannot delete mail")
     }
 
     fn deliver_and_find(&self, node: &NodeEndpoints, account: usize) -> Result<()> {

@@ -30,7 +30,7 @@ const NEWCOMER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn accounts(options: &Options) -> Range<usize> {
     let first = uid_replies::accounts(options).end;
     match Homes::of(options) {
-        Homes::OnRoot => first..first + REGULARS,
+        Homes::OnRoot | Homes::Automounted => first..first + REGULARS,
         Homes::Spread => first..first + REGULARS + NEWCOMERS,
     }
 }

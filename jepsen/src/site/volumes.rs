@@ -11,6 +11,7 @@ use testkit::process::chown_to_server;
 use super::{Options, layout};
 use crate::hosts::HostNumber;
 use crate::hosts::disk::Disk;
+use crate::lab::AUTOMOUNTED;
 use crate::nemesis::Testbed;
 use crate::server::{password, user};
 
@@ -24,18 +25,20 @@ const FURTHER_BYTES: u64 = 1 << 30;
 pub enum Homes {
     OnRoot,
     Spread,
+    /// Each home is an NFS mount of its own, made by autofs.
+    Automounted,
 }
 
 impl Homes {
     /// A file server has one volume.
     pub(super) fn of(options: &Options) -> Self {
         let has_disks = matches!(options.testbed(), Testbed::Hosts | Testbed::Sites);
-        if has_disks { options.homes } else { Self::OnRoot }
+        if has_disks || options.homes == Self::Automounted { options.homes } else { Self::OnRoot }
     }
 
     fn volumes(self) -> usize {
         match self {
-            Self::OnRoot => 1,
+            Self::OnRoot | Self::Automounted => 1,
             Self::Spread => VOLUMES,
         }
     }
@@ -46,15 +49,27 @@ impl Homes {
     }
 
     pub(super) fn home(self, dir: &Path, site: HostNumber, account: usize) -> PathBuf {
+        if self == Self::Automounted {
+            return format!("{AUTOMOUNTED}/user{account}").into();
+        }
+
         let volume = Volume { site, number: account % self.volumes() };
         volume.path(dir).join(format!("example.org/user{account}"))
+    }
+
+    /// The keys of `[node]` that the manual asks for with such homes.
+    pub(super) fn sandbox_keys(self) -> String {
+        match self {
+            Self::OnRoot | Self::Spread => String::new(),
+            Self::Automounted => format!("sandbox = true\nsandbox_paths = [\"{AUTOMOUNTED}\"]\n"),
+        }
     }
 
     /// A site's user database, with the first `count` users.
     pub(super) fn passwd_file(self, dir: &Path, site: HostNumber, count: usize) -> String {
         let mut text = String::new();
         for account in 0..count {
-            let is_on_root = account.is_multiple_of(self.volumes());
+            let is_on_root = self != Self::Automounted && account.is_multiple_of(self.volumes());
             let home = if is_on_root { PathBuf::new() } else { self.home(dir, site, account) };
             text += &format!("{}:{{PLAIN}}{}::::{}::\n", user(account), password(account), home.display());
         }

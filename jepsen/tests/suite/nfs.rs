@@ -24,6 +24,12 @@ fn a_site_over_nfs_loses_nothing_when_its_file_server_fails() -> anyhow::Result<
 }
 
 #[test]
+#[ignore = "qualify: boots NFS guests, and waits until they are idle"]
+fn automounted_homes_expire_and_lose_nothing() -> anyhow::Result<()> {
+    run_jepsen("nfs", &["--automount", "--episodes", "3", "--nemeses", "move,kill,export-full"])
+}
+
+#[test]
 #[ignore = "qualify: boots NFS guests"]
 fn a_node_whose_mount_fails_steps_aside() -> anyhow::Result<()> {
     let nemeses = "node-unmount,node-read-only,node-hang,node-state-hang,node-flap";

@@ -77,6 +77,17 @@ fn a_node_in_a_crash_loop_waits() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "soak: a node that has stepped aside takes a minute to return"]
+fn a_node_whose_queries_fail_steps_aside() -> anyhow::Result<()> {
+    run_site(0, &["--seconds", "0", "--episodes", "1", "--nemeses", "node-queries"])
+}
+
+#[test]
+fn a_node_rejoins_while_the_name_servers_are_slow_or_dead() -> anyhow::Result<()> {
+    run_site(0, &["--seconds", "0", "--episodes", "2", "--nemeses", "names-slow,names-dead"])
+}
+
+#[test]
 #[ignore = "qualify: it repeats the run for each cause"]
 fn an_unfit_node_steps_aside_behind_edges() -> anyhow::Result<()> {
     run_site(0, &["--edges", "--seconds", "0", "--episodes", "4", "--nemeses", NODE_NEMESES])

@@ -152,12 +152,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
             violations.extend(new_accounts::read(&site, options, created.join().unwrap_or_default()));
             violations.extend(uid_replies::check(&site, options, "after"));
         }
-        if options.workloads.contains(&SiteWorkload::Cache) {
-            violations.extend(site.arena.check_caches());
-        }
-        if site.homes == Homes::Automounted {
-            violations.extend(automounts::check(&site).err().map(|error| format!("automounts: {error:#}")));
-        }
+        violations.extend(check_clients_and_mounts(&site, options));
         over.store(true, Ordering::Release);
         violations.extend(supervisor.join().unwrap_or_else(|_| vec!["the supervisor panicked".to_owned()]));
     });
@@ -197,6 +192,17 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         eprintln!("{}", failure_report(&site, options, &report));
     }
     Ok(report)
+}
+
+fn check_clients_and_mounts(site: &Site, options: &Options) -> Vec<String> {
+    let mut violations = Vec::new();
+    if options.workloads.contains(&SiteWorkload::Cache) {
+        violations.extend(site.arena.check_caches());
+    }
+    if site.homes == Homes::Automounted {
+        violations.extend(automounts::check(site).err().map(|error| format!("automounts: {error:#}")));
+    }
+    violations
 }
 
 /// Returns the requested faults that are available, and prints those that are skipped.

@@ -221,6 +221,10 @@ impl Owner {
         }
 
         self.finish_store_adoption(now);
+        self.defer_held_back_numbers(now).map_err(refused)?;
+        if is_new && !self.recovery.lost_state {
+            self.mark_adopted(now);
+        }
         self.declare_homes(now);
         if let Err(refused) = self.resolve_uids(now) {
             self.log_failure("cannot assign UIDs to messages from another site", &refused);

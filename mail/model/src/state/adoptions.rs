@@ -6,7 +6,7 @@
 use super::entry::{Entry, EntryTag, FlagId};
 use super::{AccountState, PartialState};
 use crate::op::{Append, QualifiedUid};
-use crate::{Dot, EntryId, Flag, MailboxId, Op, Record, Stamp};
+use crate::{Dot, EntryId, Flag, MailboxId, Op, Record, SiteId, Stamp};
 
 /// An entry with more than one adoption.
 #[derive(Clone, Debug)]
@@ -108,6 +108,13 @@ impl AccountState {
         let Some(entry) = self.entry(adoption.entry) else { return Vec::new() };
         let is_current = |cleared: &&(Flag, Stamp)| self.flags_set_at(&entry, cleared.1).contains(cleared);
         adoption.cleared.iter().filter(is_current).map(|(flag, _)| flag.clone()).collect()
+    }
+
+    /// Whether `site` has put the entry into the mailbox by `until`, and nothing has removed that.
+    pub fn is_placed_by(&self, entry: EntryId, mailbox: MailboxId, site: SiteId, until: Stamp) -> bool {
+        self.tags(entry)
+            .iter()
+            .any(|tag| tag.mailbox == mailbox && tag.dot.rid().site() == site && tag.stamp <= until)
     }
 
     /// An adoption repeats a UID. An import of a message that was removed long ago has a new one.

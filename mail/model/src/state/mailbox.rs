@@ -123,6 +123,10 @@ impl Mailbox {
         used.max(self.exposed_next.saturating_sub(1))
     }
 
+    pub fn used_uid_validities(&self) -> impl Iterator<Item = UidValidity> {
+        self.greatest_uid.keys().copied()
+    }
+
     /// Whether any UID has been assigned under this UIDVALIDITY.
     pub fn has_uids(&self, uid_validity: UidValidity) -> bool {
         self.greatest_uid.contains_key(&uid_validity)

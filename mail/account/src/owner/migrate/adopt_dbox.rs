@@ -164,7 +164,14 @@ impl Owner {
         // Messages missing from the index get UIDs by their order in the files, which a purge changes.
         let may_differ = self.recovery.lost_state && !legacy.is_whole && self.may_be_purged()?;
         let uid_validity = if may_differ { None } else { legacy.uid_validity.and_then(UidValidity::new) };
-        let id = self.claim_found(now, &found, uid_validity)?;
+        let is_empty =
+            legacy.messages.is_empty() && legacy.damaged.is_empty() && !legacy.may_have_higher_uids();
+        let id = match uid_validity.filter(|_| is_empty && self.may_hold_back_numbers()) {
+            Some(uid_validity) => {
+                self.claim_empty(now, &found, SourceUids { uid_validity, uid_next: legacy.uid_next })?
+            }
+            None => self.claim_found(now, &found, uid_validity)?,
+        };
         self.commit_now(now)?;
         if !self.is_adopting(id) {
             return Ok(());

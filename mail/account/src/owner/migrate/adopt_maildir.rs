@@ -16,9 +16,11 @@ use store::dovecot::LegacyAcl;
 use store::format::FoundMailbox;
 
 use crate::api::Refused;
+use crate::api::import::SourceUids;
 use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
+use crate::owner::replica::first_merge::PROVISIONAL;
 
 /// Mailbox metadata key that is set until all existing messages are in the journal.
 pub(crate) const ADOPTING_MAILBOX: &str = "/private/vendor/roost/taking-over";
@@ -43,7 +45,7 @@ impl Owner {
         is_volume && !error.is_not_found() && self.is_adopting(id) && !self.recovery.lost_state
     }
 
-    fn set_adopting(&mut self, now: Now, id: MailboxId, on: bool) {
+    pub(crate) fn set_adopting(&mut self, now: Now, id: MailboxId, on: bool) {
         let stamp = self.stamp(now);
         let key = ADOPTING_MAILBOX.to_owned();
         let value = on.then(Vec::new);
@@ -74,7 +76,15 @@ impl Owner {
             legacy.uid_next = known.uid_next;
         }
 
-        let id = self.claim_found(now, found, legacy.uid_validity.and_then(UidValidity::new))?;
+        let former = legacy.uid_validity.and_then(UidValidity::new);
+        let id = match former.filter(|_| self.may_hold_back_numbers() && self.has_no_files(found)) {
+            Some(uid_validity) => self.claim_empty(
+                now,
+                found,
+                SourceUids { uid_validity, uid_next: legacy.uid_next.unwrap_or(0) },
+            )?,
+            None => self.claim_found(now, found, former)?,
+        };
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
         format.adopt(&found.name, id).map_err(|error| refused_by_disk(&error))?;
@@ -197,6 +207,21 @@ impl Owner {
         };
 
         self.set_adopting(now, id, true);
+        Ok(id)
+    }
+
+    /// Like [`Self::claim_found`], for a mailbox without mail, whose numbers must not displace those of a peer site.
+    pub(crate) fn claim_empty(
+        &mut self,
+        now: Now,
+        found: &FoundMailbox,
+        numbers: SourceUids,
+    ) -> Result<MailboxId, Refused> {
+        let id = self.claim_found(now, found, Some(PROVISIONAL))?;
+        if self.uid_validity(id)? == PROVISIONAL {
+            self.hold_back_numbers(now, id, numbers);
+            self.defer_creation();
+        }
         Ok(id)
     }
 

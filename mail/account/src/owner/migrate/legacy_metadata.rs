@@ -37,7 +37,7 @@ impl Owner {
         guid: Option<[u8; 16]>,
     ) -> Result<(), Refused> {
         if let Some(guid) = guid {
-            self.record_legacy(now, Some(id), key(self.uid_validity(id)?, GUID), guid.to_vec());
+            self.record_legacy(now, Some(id), key(self.adopted_uid_validity(id)?, GUID), guid.to_vec());
             self.adopt_attributes(now, id, guid)?;
         }
         Ok(())
@@ -66,7 +66,7 @@ impl Owner {
     }
 
     pub(crate) fn record_marked(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
-        self.record_legacy(now, Some(id), key(self.uid_validity(id)?, MARKED), Vec::new());
+        self.record_legacy(now, Some(id), key(self.adopted_uid_validity(id)?, MARKED), Vec::new());
         Ok(())
     }
 

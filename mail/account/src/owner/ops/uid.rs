@@ -346,7 +346,7 @@ impl Owner {
         }
     }
 
-    fn has_peer_operations(&self) -> bool {
+    pub(crate) fn has_peer_operations(&self) -> bool {
         self.image.state.version().iter().any(|(replica, _)| replica.site() != self.setup.site)
     }
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::now::Now;
 use crate::owner::Owner;
+use crate::owner::migrate::adopt_maildir::ADOPTING_MAILBOX;
 use crate::snapshot::metadata::MetadataKey;
 
 /// Maximum conflicts in one site's list.
@@ -121,7 +122,7 @@ impl Owner {
 
     /// Journals the detected conflicts. Call it after all received operations are applied.
     pub(crate) fn record_conflicts(&mut self, now: Now) {
-        let mut unreported: Vec<ConflictRecord> = Vec::new();
+        let mut unreported = self.first_merge_records(now);
         for (site, conflict) in std::mem::take(&mut self.replication.conflicts.found) {
             if self.is_moot(&conflict) {
                 continue;
@@ -157,10 +158,15 @@ impl Owner {
         self.replication.conflicts.unreported.extend(unreported);
     }
 
-    /// Whether the conflict is about the ACL or metadata of a deleted mailbox, and so no longer matters.
+    /// Whether the conflict is about the ACL or metadata of a deleted mailbox, and so no longer matters, or about an
+    /// adopted mailbox, which the [first merge](super::first_merge) reports.
     fn is_moot(&self, conflict: &Conflict) -> bool {
-        let Conflict::Written(written) = conflict else { return false };
         let state = &self.image.state;
+        if let Conflict::Created { mailbox } = conflict {
+            return state.mailbox(*mailbox).is_some_and(|known| known.has_had_metadata(ADOPTING_MAILBOX));
+        }
+
+        let Conflict::Written(written) = conflict else { return false };
         let is_there = |id| state.mailbox(id).is_some_and(Mailbox::is_live) || state.has_entries(id);
         written.mailbox().is_some_and(|id| !is_there(id))
     }

@@ -6,7 +6,8 @@
 //!
 //! Invariants
 //! - Only replication and maintenance requests run on an account whose mailboxes are still deferred.
-//! - A Maildir that holds mail or a UIDVALIDITY is adopted when the account is opened, and is never deferred.
+//! - A Maildir that holds mail or a UIDVALIDITY is adopted when the account is opened. Only the numbers of its empty
+//!   mailboxes [are held back](super::first_merge).
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use model::ids::SITES_MAX;
 use store::format::FoundMailbox;
 use store::format::maildir::directory_of;
 
+use super::first_merge::Occasion;
 use crate::api::now::Now;
 use crate::api::{Refused, Request};
 use crate::owner::Owner;
@@ -47,10 +49,10 @@ impl Owner {
             return Ok(());
         }
         self.replication.creation = CreationTiming::Now { has_heard_peers };
-        let created = match self.discover(now) {
+        let created = self.release_numbers(now, Occasion::FirstUse).and_then(|()| match self.discover(now) {
             Ok(true) => self.create_configured(now),
             Ok(false) | Err(_) => self.ensure_inbox(now),
-        };
+        });
         created.inspect_err(|_| self.replication.creation = CreationTiming::Deferred { is_pending: true })
     }
 
@@ -76,6 +78,21 @@ impl Owner {
         true
     }
 
+    /// Call it when the account is opened. An account that has lost its peers waits for nothing.
+    pub(crate) fn defer_held_back_numbers(&mut self, now: Now) -> Result<(), Refused> {
+        if !self.holds_back_numbers() || self.defer_creation() {
+            return Ok(());
+        }
+        self.release_numbers(now, Occasion::FirstUse)
+    }
+
+    /// Whether the numbers of an empty mailbox that is adopted now can wait for the peer sites.
+    pub(crate) fn may_hold_back_numbers(&self) -> bool {
+        matches!(self.replication.creation, CreationTiming::Deferred { .. })
+            && !self.recovery.lost_state
+            && !self.has_peer_operations()
+    }
+
     /// Leaves a home without any mail to the first use, including the empty Maildir that provisioning scripts make at every site.
     /// Returns false if the home has to be adopted now.
     pub(crate) fn defer_empty_home(&mut self, now: Now) -> bool {
@@ -91,13 +108,18 @@ impl Owner {
         self.uid_validity(self.image.state.inbox()).is_ok()
     }
 
+    pub(crate) fn has_no_files(&self, found: &FoundMailbox) -> bool {
+        let directory = directory_of(self.setup.home.tree(), &found.name);
+        let is_empty =
+            |part| self.setup.fs.read_dir(&directory.join(part)).is_ok_and(|files| files.is_empty());
+        ["new", "cur"].into_iter().all(is_empty)
+    }
+
     /// Whether a Maildir folder has no messages, and no index or list from which a client could know a UIDVALIDITY.
     fn is_empty_directory(&self, found: &FoundMailbox) -> bool {
-        let Setup { fs, format, home, .. } = &self.setup;
-        let directory = directory_of(home.tree(), &found.name);
-        let has_no_files = |part| fs.read_dir(&directory.join(part)).is_ok_and(|files| files.is_empty());
+        let format = &self.setup.format;
         found.id.is_none()
-            && ["new", "cur"].into_iter().all(has_no_files)
+            && self.has_no_files(found)
             && format.legacy_lists(&found.name).is_ok_and(|legacy| legacy.uid_validity.is_none())
             && format.legacy_metadata(&found.name).is_ok_and(|legacy| legacy.uid_validity.is_none())
     }

@@ -6,6 +6,7 @@
 use model::state::RepeatedAdoption;
 use model::{MailboxId, Op};
 
+use super::first_merge::Occasion;
 use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::migrate::adopt_maildir::{ADOPTING_MAILBOX, completed_adoption};
@@ -45,6 +46,9 @@ impl Owner {
             for mailbox in self.readopted_mailboxes() {
                 let stamp = self.stamp(now);
                 self.issue_delete(stamp, stamp.into(), mailbox);
+            }
+            if let Err(refused) = self.release_numbers(now, Occasion::PeerHasAdopted) {
+                self.log_failure("cannot give an empty mailbox its UIDVALIDITY", &refused);
             }
         }
     }

@@ -3,6 +3,7 @@
 pub(crate) mod clock_skew;
 pub mod conflicts;
 pub(crate) mod duplicates;
+pub(crate) mod first_merge;
 pub(crate) mod first_use;
 pub mod inbound;
 pub(crate) mod kept_mail;

@@ -1,6 +1,7 @@
 //! Adoption of a previous server's store in a replicated setup. Clients must not notice the change.
 
 use super::*;
+use crate::owner::replica::conflicts::{self, CONFLICTS_PREFIX};
 use crate::owner::tests::external::{dovecot_store, put, survives_crashes};
 
 #[test]
@@ -157,4 +158,89 @@ fn a_late_adoption_does_not_undo_a_rename() {
         assert_eq!(both.mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "Out"]);
         assert_eq!(both.texts("Out"), [(1, "first")]);
     });
+}
+
+/// The UIDVALIDITY and the UIDs of a site's INBOX. Each site has an equal Sent, and an equal empty Drafts.
+type Inbox = (u32, &'static [u32]);
+
+/// Returns the result of each order of events, with all that either site has reported.
+fn first_merges(inboxes: [Inbox; 2]) -> Vec<(Picture, Vec<String>)> {
+    let merge = |(exchange, is_swapped): (fn(&mut SimSite, &mut SimSite), bool)| {
+        let mut pair = Pair::new(Volume::Shared);
+        pair.link(false);
+        pair.a.is_replica = true;
+        pair.b.is_replica = true;
+        for (site, inbox) in [&pair.a, &pair.b].into_iter().zip(inboxes) {
+            for (folder, (uid_validity, uids)) in
+                [("", inbox), (".Sent/", (77, &[2])), (".Drafts/", (88, &[]))]
+            {
+                let mut list = format!("3 V{uid_validity} N8\n");
+                for part in ["cur", "new", "tmp"] {
+                    site.world
+                        .fs
+                        .create_dir_all(format!("/mail/ada/Maildir/{folder}{part}").as_ref())
+                        .unwrap();
+                }
+                for uid in uids {
+                    put(&site.world, &format!("{folder}cur/{uid}.old:2,"), &wire(&format!("m{uid}")));
+                    list += &format!("{uid} :{uid}.old\n");
+                }
+                put(&site.world, &format!("{folder}dovecot-uidlist"), &list);
+            }
+        }
+
+        let (early, late) = if is_swapped { (&mut pair.b, &mut pair.a) } else { (&mut pair.a, &mut pair.b) };
+        early.owner();
+        early.world.later(60);
+        late.world.later(60);
+        late.owner();
+        exchange(early, late);
+        pair.link(true);
+        let both = pair.agree();
+
+        let state = &pair.a.owner().image.state;
+        let lists = state.metadata().filter(|(key, _)| key.starts_with(CONFLICTS_PREFIX));
+        let records = lists.flat_map(|(_, list)| conflicts::decode(list));
+        let lines = records.map(|record| record.line(&|site| site.to_string())).collect();
+
+        let drafts = pair
+            .a
+            .owner()
+            .snapshot()
+            .mailboxes
+            .views()
+            .find(|(name, _)| name.as_str() == "Drafts")
+            .unwrap()
+            .1
+            .clone();
+        assert_eq!((drafts.uid_validity.get(), drafts.uid_next.get()), (88, 8));
+        (both, lines)
+    };
+    EXCHANGES.into_iter().flat_map(|exchange| [(exchange, false), (exchange, true)]).map(merge).collect()
+}
+
+#[test]
+fn an_empty_mailbox_takes_the_numbers_of_the_full_one() {
+    for (both, lines) in first_merges([(1_700_000_000, &[1, 3, 7]), (1_700_000_900, &[])]) {
+        assert_eq!(both.texts("INBOX"), [(1, "m1"), (3, "m3"), (7, "m7")]);
+        assert!(matches!(&lines[..], [line] if line.contains("site 0 had 3 messages")), "{lines:?}");
+    }
+}
+
+#[test]
+fn the_first_merge_reports_only_the_mailboxes_that_differed() {
+    for (both, lines) in first_merges([(1_700_000_000, &[1, 3, 7]), (1_700_000_000, &[1, 7])]) {
+        assert!(matches!(both.texts("INBOX")[..], [(1, "m1"), (7, "m7"), (8.., "m3")]));
+        let expected = "site 0 had 1 message that the other lacked";
+        assert!(
+            matches!(&lines[..], [line] if line.starts_with("INBOX: ") && line.contains(expected)),
+            "{lines:?}"
+        );
+    }
+    for (_, lines) in first_merges([(1_700_000_000, &[1, 7]); 2]) {
+        assert_eq!(lines, [""; 0]);
+    }
+    for (_, lines) in first_merges([(1_700_000_000, &[1]), (1_700_000_900, &[3])]) {
+        assert!(matches!(&lines[..], [line] if line.contains("new UIDs")), "{lines:?}");
+    }
 }

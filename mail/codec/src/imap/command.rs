@@ -447,7 +447,7 @@ pub struct SortCommand {
     /// Never empty.
     pub criteria: Vec<SortCriterion>,
     /// The charset name as the client sent it.
-    pub charset: String,
+    pub charset: Option<String>,
     pub key: SearchKey,
 }
 
@@ -510,7 +510,7 @@ pub struct ThreadCommand {
     pub uid: bool,
     pub algorithm: ThreadAlgorithm,
     /// The charset name as the client sent it.
-    pub charset: String,
+    pub charset: Option<String>,
     pub key: SearchKey,
 }
 

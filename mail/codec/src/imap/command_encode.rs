@@ -420,15 +420,19 @@ fn sort(out: &mut BytesMut, command: &SortCommand) {
         put(out, format_args!("{reverse}{}", criterion.by.as_str()));
     });
     put(out, " ");
-    string(out, command.charset.as_bytes());
-    put(out, " ");
+    if let Some(charset) = &command.charset {
+        string(out, charset.as_bytes());
+        put(out, " ");
+    }
     top_level_key(out, &command.key);
 }
 
 fn thread(out: &mut BytesMut, command: &ThreadCommand) {
     put(out, format_args!("{}THREAD {} ", prefix(command.uid), command.algorithm.as_str()));
-    string(out, command.charset.as_bytes());
-    put(out, " ");
+    if let Some(charset) = &command.charset {
+        string(out, charset.as_bytes());
+        put(out, " ");
+    }
     top_level_key(out, &command.key);
 }
 

@@ -10,4 +10,4 @@ mod words;
 
 pub use command::{Authenticate, Command, ManageSieveSyntaxError, parse_response};
 pub use framer::{Frame, Framer, Limits};
-pub use response::{Code, Status, bare_string, capability, challenge, script_line};
+pub use response::{Code, Status, capability, challenge, script_line, script_text};

@@ -107,8 +107,15 @@ pub fn challenge(challenge: &[u8], out: &mut BytesMut) {
     bare_string(crate::sasl::encode_challenge(challenge).as_bytes(), out);
 }
 
-/// Appends a line that consists of one string, as in the response to GETSCRIPT (RFC 5804 §2.9).
-pub fn bare_string(text: &[u8], out: &mut BytesMut) {
+/// Appends the response to GETSCRIPT (RFC 5804 §2.9). Roundcube reads only a literal.
+pub fn script_text(text: &[u8], out: &mut BytesMut) {
+    out.extend_from_slice(format!("{{{}}}\r\n", text.len()).as_bytes());
+    out.extend_from_slice(text);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Appends a line that consists of one string.
+fn bare_string(text: &[u8], out: &mut BytesMut) {
     let mut line = Vec::new();
     put_string(&mut line, text, "");
     line.extend_from_slice(b"\r\n");

@@ -18,6 +18,7 @@ pub struct ContentReader {
     /// The CRs that have been read but not written.
     carriage_returns: usize,
     last_end: LineEnd,
+    has_misplaced_end: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -57,6 +58,11 @@ impl ContentReader {
         None
     }
 
+    /// Whether a dot and CRLF have followed a bare LF. The client takes that for the end, or is hiding a second message.
+    pub fn has_misplaced_end(&self) -> bool {
+        self.has_misplaced_end
+    }
+
     fn is_at_final_dot(&self) -> bool {
         self.last_end == LineEnd::Crlf && self.line == LineSoFar::Dot && self.carriage_returns > 0
     }
@@ -73,7 +79,9 @@ impl ContentReader {
         out.extend_from_slice(b"\r\n");
 
         let last_end = if self.carriage_returns > 0 { LineEnd::Crlf } else { LineEnd::BareLf };
-        *self = Self { last_end, ..Self::default() };
+        let has_misplaced_end =
+            self.has_misplaced_end || (self.line == LineSoFar::Dot && last_end == LineEnd::Crlf);
+        *self = Self { last_end, has_misplaced_end, ..Self::default() };
     }
 }
 

@@ -336,12 +336,17 @@ fn search(extensions: bool) -> impl Strategy<Value = SearchCommand> {
 fn sort() -> impl Strategy<Value = SortCommand> {
     let criterion = (any::<bool>(), select(SortBy::ALL.to_vec()));
     let criteria = vec(criterion.prop_map(|(reverse, by)| SortCriterion { reverse, by }), 1..5);
-    (any::<bool>(), criteria, "[A-Z0-9-]{1,9}", search_key(true))
+    (any::<bool>(), criteria, proptest::option::of("ISO-[A-Z0-9-]{1,9}"), search_key(true))
         .prop_map(|(uid, criteria, charset, key)| SortCommand { uid, returns: None, criteria, charset, key })
 }
 
 fn thread() -> impl Strategy<Value = ThreadCommand> {
-    (any::<bool>(), select(ThreadAlgorithm::ALL.to_vec()), "[A-Z0-9-]{1,9}", search_key(true))
+    (
+        any::<bool>(),
+        select(ThreadAlgorithm::ALL.to_vec()),
+        proptest::option::of("ISO-[A-Z0-9-]{1,9}"),
+        search_key(true),
+    )
         .prop_map(|(uid, algorithm, charset, key)| ThreadCommand { uid, algorithm, charset, key })
 }
 

@@ -440,10 +440,11 @@ fn sort_and_thread_accept_search_keys() {
     let criteria: Vec<_> = sort.criteria.iter().map(|criterion| (criterion.reverse, criterion.by)).collect();
     assert_eq!(criteria, [(true, SortBy::Date), (false, SortBy::Subject)]);
     let keys = vec![SearchKey::Unseen, SearchKey::From(b"x".to_vec())];
-    assert_eq!((sort.uid, sort.charset.as_str(), sort.key), (true, "utf-8", SearchKey::And(keys)));
+    assert_eq!((sort.uid, sort.charset.as_deref(), sort.key), (true, Some("utf-8"), SearchKey::And(keys)));
     let Body::Thread(thread) = body("a THREAD references UTF-8 ALL") else { panic!("no THREAD") };
     assert_eq!((thread.uid, thread.algorithm), (false, ThreadAlgorithm::References));
-    for wrong in ["SORT () UTF-8 ALL", "SORT (REVERSE) UTF-8 ALL", "SORT (DATE) ALL", "THREAD JWZ UTF-8 ALL"]
+    for wrong in
+        ["SORT () UTF-8 ALL", "SORT (REVERSE) UTF-8 ALL", "SORT (DATE) UTF-8", "THREAD JWZ UTF-8 ALL"]
     {
         assert!(read(&format!("a {wrong}")).is_err(), "{wrong}");
     }

@@ -11,10 +11,11 @@ use account::reader::sort::{Forest, SortField, SortKey, SortOutput, SortSpec, So
 use bytes::BytesMut;
 use codec::imap::command::{SearchCommand, SortBy, SortCommand, ThreadAlgorithm, ThreadCommand};
 use codec::imap::encode::number;
-use codec::imap::{Code, Tag};
+use codec::imap::{Code, NameEncoding, Tag};
 use model::Uid;
 
 use super::out::STEP;
+use super::tagged::{TaggedReply, bad};
 
 use super::search::{Search, search_reply};
 use super::updates::UpdateMode;
@@ -35,21 +36,29 @@ pub(super) struct SortState {
 impl Imap {
     pub(super) fn sort(&mut self, sort: SortCommand) -> StartResult {
         let SortCommand { uid, returns, criteria, charset, key } = sort;
+        self.require_charset(charset.as_deref())?;
         let keys = criteria
             .iter()
             .map(|criterion| SortKey { by: sort_field(criterion.by), reverse: criterion.reverse });
         let sort_spec = SortSpec::Sorted(keys.collect());
-        self.begin_search(SearchCommand { uid, returns, charset: Some(charset), key }, Some(sort_spec))
+        self.begin_search(SearchCommand { uid, returns, charset, key }, Some(sort_spec))
     }
 
     pub(super) fn thread(&mut self, thread: ThreadCommand) -> StartResult {
         let ThreadCommand { uid, algorithm, charset, key } = thread;
+        self.require_charset(charset.as_deref())?;
         let sort_spec = match algorithm {
             ThreadAlgorithm::OrderedSubject => SortSpec::BySubject,
             ThreadAlgorithm::References => SortSpec::ByReferences,
             ThreadAlgorithm::Refs => SortSpec::ByReplies,
         };
-        self.begin_search(SearchCommand { uid, returns: None, charset: Some(charset), key }, Some(sort_spec))
+        self.begin_search(SearchCommand { uid, returns: None, charset, key }, Some(sort_spec))
+    }
+
+    /// Only a client that has enabled UTF-8 can do without.
+    fn require_charset(&self, charset: Option<&str>) -> Result<(), TaggedReply> {
+        let is_utf8 = self.options.names.encoding == NameEncoding::Utf8;
+        if charset.is_some() || is_utf8 { Ok(()) } else { Err(bad("Missing charset")) }
     }
 
     /// Requests the next batch of sort values, or the final order once all are known.

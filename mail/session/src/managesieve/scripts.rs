@@ -6,7 +6,7 @@ use account::api::metadata::Annotation;
 use account::api::scripts::{EditScript, ScriptRefused};
 use account::snapshot::scripts::{ScriptName, Scripts};
 use account::{Change, Refused, Request, Snapshot, api};
-use codec::managesieve::{Code, Command, bare_string, script_line};
+use codec::managesieve::{Code, Command, script_line, script_text};
 
 use super::{ManageSieve, State};
 use crate::{BackendRequest, CloseReason, refused};
@@ -165,7 +165,7 @@ impl ManageSieve {
             }
             OnScriptReply::Get(name) => match scripts.get(name.as_str()) {
                 Some(script) => {
-                    bare_string(&script.text, &mut self.out.text);
+                    script_text(&script.text, &mut self.out.text);
                     self.ok_marked("Getscript completed");
                 }
                 None => self.missing(),

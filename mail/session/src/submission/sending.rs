@@ -14,8 +14,10 @@ use codec::smtp::{ContentEncoder, ContentReader, EnvelopeCommand, MtaReply};
 use super::dialogue::{Command, Dialogue, Verb};
 use super::head::{self, Hop};
 use super::{SmtpInput, SmtpOutput, SmtpSession};
+use crate::CloseReason;
 
 const TOO_LARGE: &str = "552 5.3.4 The message is too large";
+const MISPLACED_END: &str = "554 5.5.2 The line before the final dot must end in CRLF";
 const MAIL_FIRST: &str = "503 5.5.1 MAIL first";
 
 pub struct SendingOptions {
@@ -254,6 +256,11 @@ impl Sending {
         let input = self.dialogue.lines.take_rest();
         let mut text = BytesMut::new();
         let end = content.reader.push(&input, &mut text);
+        if content.reader.has_misplaced_end() {
+            self.dialogue
+                .close(MISPLACED_END, CloseReason::Misbehaved("the final dot follows a bare LF".to_owned()));
+            return State::Ready(None);
+        }
 
         content.size += text.len() as u64;
         let is_too_large = content.size > self.options.message_bytes_max;

@@ -65,6 +65,15 @@ fn a_refusal_ends_only_what_it_concerns() {
 }
 
 #[test]
+fn a_final_dot_after_a_bare_lf_is_refused_instead_of_waited_for() {
+    for text in ["a\n.\r\n", "A: b\n\nc\n.\r\nQUIT\r\n", "a\n.\r\nMAIL FROM:<>\r\n.\r\n"] {
+        let transcript = after_login(&format!("{ENVELOPE}{text}"));
+        assert_eq!(codes(&transcript), "220 250 235 250 250 354 554", "{text:?}");
+        assert_eq!(texts(&transcript), [""; 0]);
+    }
+}
+
+#[test]
 fn nothing_reaches_the_mta_without_a_login() {
     let wrong = "AUTH PLAIN AGFkYQB4\r\n".repeat(3);
     let clear_text = format!("EHLO x\r\nSTARTTLS\r\n{LOGIN}{ENVELOPE}");

@@ -67,6 +67,26 @@ fn thread_returns_threads_with_their_branches() {
 }
 
 #[test]
+fn a_client_that_has_enabled_utf8_may_leave_the_charset_out() {
+    check_in(
+        &mut threaded_mailbox(),
+        "
+        C: a THREAD REFERENCES ALL
+        S: a BAD Missing charset
+        C: b ENABLE UTF8=ACCEPT
+        S: * ENABLED UTF8=ACCEPT
+        S: b OK Enabled
+        C: c UID THREAD REFERENCES ALL
+        S: * THREAD (2)(1 (3)(4))
+        S: c OK Thread completed
+        C: d SORT (ARRIVAL) 3 UNDELETED
+        S: * SORT 3
+        S: d OK Sort completed
+        ",
+    );
+}
+
+#[test]
 fn thread_omits_a_message_whose_file_is_gone() {
     let mut world = threaded_mailbox();
     check_in(

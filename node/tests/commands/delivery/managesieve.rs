@@ -58,7 +58,9 @@ impl Client {
     /// Returns the text of a single-line script.
     pub(crate) fn get(&mut self, name: &str) -> String {
         let answer = self.request_ok(&format!("GETSCRIPT \"{name}\""));
-        answer.lines().next().unwrap().trim_matches('"').to_owned()
+        // Roundcube reads only a literal.
+        assert!(answer.starts_with('{'), "{answer}");
+        answer.lines().nth(1).unwrap().to_owned()
     }
 }
 

@@ -54,6 +54,7 @@ pub(crate) struct Announcement {
     pub(crate) non_sync: bool,
 }
 
+#[derive(Clone)]
 pub(crate) struct Cursor<'a> {
     rest: &'a [u8],
     /// Whether the last line of the command is in the buffer.

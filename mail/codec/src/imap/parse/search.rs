@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use model::Keyword;
 
 use super::command::{bare_set, set};
-use super::cursor::{Cursor, Parsed, shortened, syntax};
+use super::cursor::{Cursor, ParseStop, Parsed, shortened, syntax};
 use crate::imap::command::{
     Body, PartialRange, SearchCommand, SearchReturn, SortBy, SortCommand, SortCriterion, Tag,
     ThreadAlgorithm, ThreadCommand,
@@ -93,11 +93,16 @@ pub(super) fn thread(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
     Ok(Body::Thread(ThreadCommand { uid, algorithm, charset, key }))
 }
 
-fn charset_and_key(cursor: &mut Cursor<'_>) -> Parsed<(String, SearchKey)> {
+/// Horde leaves the charset out once it has enabled UTF-8.
+fn charset_and_key(cursor: &mut Cursor<'_>) -> Parsed<(Option<String>, SearchKey)> {
     cursor.space()?;
+    if matches!(simple_key(&mut cursor.clone(), &mut Vec::new()), Ok(_) | Err(ParseStop::Incomplete)) {
+        return Ok((None, top_level_key(cursor)?));
+    }
+
     let charset = charset_name(cursor)?;
     cursor.space()?;
-    Ok((charset, top_level_key(cursor)?))
+    Ok((Some(charset), top_level_key(cursor)?))
 }
 
 fn charset_name(cursor: &mut Cursor<'_>) -> Parsed<String> {

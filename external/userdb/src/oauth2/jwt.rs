@@ -66,7 +66,9 @@ impl SigningKeys {
 
     /// Returns the claims of a valid token. The library refuses an algorithm that does not fit the key.
     pub(super) fn verify(&self, token: &str) -> Result<Option<JsonObject>, Unavailable> {
-        let Ok(header) = jsonwebtoken::decode_header(token) else { return Ok(None) };
+        let Ok(header) = jsonwebtoken::decode_header(token).inspect_err(log_unknown_algorithm) else {
+            return Ok(None);
+        };
         let keys = match self {
             Self::Published(published) => published.keys_for(&header)?,
             Self::Directory(directory) => read_key(directory, &header, token)?.into_iter().collect(),
@@ -84,6 +86,15 @@ impl SigningKeys {
             .map(|token| token.claims);
         // The library ignores an `nbf` that is not a number.
         Ok(claims.filter(|claims| claims.get("nbf").is_none_or(serde_json::Value::is_number)))
+    }
+}
+
+/// The client only sees a wrong password.
+fn log_unknown_algorithm(error: &jsonwebtoken::errors::Error) {
+    let text = error.to_string();
+    if let Some(algorithm) = text.split("unknown variant `").nth(1).and_then(|rest| rest.split('`').next()) {
+        let algorithm: String = algorithm.chars().take(20).collect();
+        tracing::warn!(?algorithm, "a token is signed with an algorithm that is not supported");
     }
 }
 

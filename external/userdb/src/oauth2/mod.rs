@@ -7,7 +7,7 @@ mod jwt;
 use auth::Unavailable;
 use auth::passdb::{Lookup, UserFields, UserRow, UserSource};
 use auth::variables::Template;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode};
 
 use crate::http_service::{HttpRequest, HttpService, Transport};
 use crate::json::{self, JsonObject};
@@ -72,8 +72,12 @@ impl TokenUsers {
             &[default, ("auth", Header), ("get", Url), ("post", Form), ("local", Form)],
         )?;
 
+        let with_client = |urls: &[String]| {
+            HttpService::new(&Vec::from_iter(urls.iter().map(|url| encode_client(url))), &servers)
+        };
+        let introspection =
+            with_client(&own_urls)?.or(with_client(settings.take("introspection_url").as_slice())?);
         let mut service = |key| HttpService::new(settings.take(key).as_slice(), &servers);
-        let introspection = HttpService::new(&own_urls, &servers)?.or(service("introspection_url")?);
         let endpoints: Vec<_> = service("tokeninfo_url")?
             .zip(Some(Url))
             .into_iter()
@@ -224,5 +228,36 @@ impl UserSource for TokenUsers {
 
     fn needs_password(&self) -> bool {
         true
+    }
+}
+
+/// A provider form-decodes the client's name and secret (RFC 6749 §2.3.1), so the URL's encoding must reach it.
+fn encode_client(url: &str) -> String {
+    let encode = |part: &str| {
+        let plain: Vec<u8> = percent_decode_str(part).collect();
+        percent_encode(&plain, RESERVED).to_string().replace('%', "%25")
+    };
+
+    let Some((login, _)) = url.split('/').nth(2).and_then(|authority| authority.rsplit_once('@')) else {
+        return url.to_owned();
+    };
+    let encoded = login.splitn(2, ':').map(encode).collect::<Vec<_>>().join(":");
+    url.replacen(&format!("//{login}@"), &format!("//{encoded}@"), 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clients_name_and_secret_stay_encoded_for_the_provider() {
+        for (login, sent) in [
+            ("mail:ab%2Bcd", "mail:ab%252Bcd"),
+            ("a%40b:c+d:e", "a%2540b:c%252Bd%253Ae"),
+            ("a-b:c_d", "a-b:c_d"),
+        ] {
+            assert_eq!(encode_client(&format!("https://{login}@idp/x@y")), format!("https://{sent}@idp/x@y"));
+        }
+        assert_eq!(encode_client("https://idp/x@y"), "https://idp/x@y");
     }
 }

@@ -90,7 +90,9 @@ pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<Mbo
     while let Some(line) = lines.next()? {
         let may_begin = line.is_start && open.as_ref().is_none_or(|open| line.at >= open.ends_at);
         let text = if line.at == 0 { without_bom(line.octets) } else { line.octets };
-        if may_begin && text.starts_with(b"From ") {
+        // With CR alone as the line end, all of the file would be this one line.
+        let is_one_line = open.is_some() || !text.trim_ascii_end().contains(&b'\r');
+        if may_begin && is_one_line && text.starts_with(b"From ") {
             let following = || read_at(file, line.at + line.octets.len() as u64, PEEK_BYTES);
             let is_in_body = open.as_ref().is_some_and(|open| open.header.is_none());
             if let Some(sent) = parse_from_line(text)

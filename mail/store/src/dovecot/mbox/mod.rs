@@ -149,7 +149,7 @@ impl MboxReader<'_> {
                 let why = if compressed::is_compressed(&*file)? {
                     "it has to be decompressed before it can be copied; left out"
                 } else {
-                    "the first line is not a valid From line; left out"
+                    "the first line is not a valid From line, or ends in CR alone instead of LF; left out"
                 };
                 self.damage.report(below, why);
             }

@@ -266,7 +266,7 @@ impl MboxFile {
             file = compressed::decompress(&file)?;
         }
         let Some(entries) = file::scan_messages(&*file, 0)? else {
-            return Ok(Some("it does not start with a line `From SENDER DATE`".to_owned()));
+            return Ok(Some("it does not start with a line `From SENDER DATE` that ends in LF".to_owned()));
         };
 
         let waiting = entries.iter().filter(|entry| !taken.contains(&entry.fingerprint)).count();

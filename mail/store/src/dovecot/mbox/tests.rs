@@ -60,6 +60,17 @@ fn internal_header_fields_are_stripped() {
 }
 
 #[test]
+fn a_file_whose_lines_end_in_cr_alone_is_not_taken_for_one_empty_message() {
+    let message = "From x Tue Nov 24 08:00:00 2026\rSubject: s\r\rtext\r\r";
+    for text in [message.to_owned(), message.repeat(3), format!("{message}\n")] {
+        let directory = tempfile::tempdir().unwrap();
+        let file = DiskFs::new().create(&directory.path().join("ada")).unwrap();
+        file.write_at(text.as_bytes(), 0).unwrap();
+        assert!(file::scan_messages(&*file, 0).unwrap().is_none(), "{text:?}");
+    }
+}
+
+#[test]
 fn content_length_can_replace_from_quoting() {
     let text = "a\n\nFrom x Tue Nov 24 08:00:00 2026\n\nb\n";
     let message = |length: usize| {

@@ -43,8 +43,7 @@ pub fn run(
 ) -> Result<Stop> {
     #[cfg(feature = "seeded-bugs")]
     crate::seeded_bugs::plant()?;
-    // Without a handler, SIGHUP would kill a node that is still starting. The handler outlives this runtime.
-    drop(hangup_signal(&Builder::new_current_thread().enable_all().build()?)?);
+    survive_signals()?;
     descriptors::raise_limit();
     let run_as = privileges::run_as(file.own.node.run_as.as_deref()).map_err(Misconfigured::of)?;
     if !file.own.is_full_node() {
@@ -128,6 +127,7 @@ fn run_without_mail(file: &NodeFile, run_as: Option<RunAs>, watcher: Option<fn()
     let hangup = hangup_signal(&runtime)?;
     let reloads = runtime.block_on(async { reload_socket::serve(reloads) })?;
     if config.is_edge() {
+        dovecot_syslog::start(&config.log);
         return runtime.block_on(edge::serve(config, file.path.clone(), sockets, hangup, reloads));
     }
 
@@ -139,6 +139,17 @@ fn lock_state(config: &Config) -> Result<DirectoryLock> {
     DirectoryLock::acquire(&config.node.state_dir).context(
         "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
     )
+}
+
+/// SIGHUP would kill a node that is still starting, and logrotate sends Dovecot SIGUSR1. No log has to be opened again.
+fn survive_signals() -> std::io::Result<()> {
+    // The handlers outlive this runtime.
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        [SignalKind::hangup(), SignalKind::user_defined1()]
+            .into_iter()
+            .try_for_each(|kind| signal(kind).map(drop))
+    })
 }
 
 fn hangup_signal(runtime: &Runtime) -> std::io::Result<Signal> {

@@ -23,12 +23,12 @@ section! {
         /// Space in node.state_dir for the recent logins, deliveries, moves and expunges that `roost activity`
         /// shows. "0" records nothing.
         activity: Size = Size::mebibytes(64),
-        /// A syslog socket, such as "/dev/log". It gets a line in Dovecot's words for each failed login, so that rules
+        /// A syslog socket, such as "/dev/log". It gets Dovecot's line for each connection whose logins fail, so that rules
         /// which ban addresses by Dovecot's log keep working.
-        #[key(scope = Scope::Node)]
+        #[key(scope = Scope::Node, edge = Used)]
         dovecot_syslog: Option<PathBuf> = None,
         /// Whether that socket also gets the line that Dovecot writes with auth_verbose.
-        #[key(scope = Scope::Node)]
+        #[key(scope = Scope::Node, edge = Used)]
         dovecot_auth_verbose: bool = false,
     }
 }

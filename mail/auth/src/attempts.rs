@@ -5,9 +5,16 @@ use std::sync::OnceLock;
 use crate::{LoginContext, LoginOutcome};
 
 static OBSERVER: OnceLock<fn(LoginAttempt<'_>)> = OnceLock::new();
-static FAILURE_OBSERVER: OnceLock<FailureObserver> = OnceLock::new();
+static PASSWORD_OBSERVER: OnceLock<PasswordObserver> = OnceLock::new();
 
-type FailureObserver = Box<dyn Fn(&str, &LoginContext) + Send + Sync>;
+type PasswordObserver = Box<dyn Fn(&str, &LoginContext, Password) + Send + Sync>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Password {
+    Right,
+    /// Or the name is unknown.
+    Wrong,
+}
 
 /// What became of a login. It has no password.
 pub struct LoginAttempt<'a> {
@@ -23,9 +30,23 @@ pub fn observe(observer: fn(LoginAttempt<'_>)) {
     OBSERVER.get_or_init(|| observer);
 }
 
-/// Like [`observe`], for each wrong password or unknown name. The name is as the client sent it.
-pub fn observe_failures(observer: impl Fn(&str, &LoginContext) + Send + Sync + 'static) {
-    FAILURE_OBSERVER.get_or_init(|| Box::new(observer));
+/// Like [`observe`], for each password that was checked. The name is as the client sent it.
+pub fn observe_passwords(observer: impl Fn(&str, &LoginContext, Password) + Send + Sync + 'static) {
+    PASSWORD_OBSERVER.get_or_init(|| Box::new(observer));
+}
+
+/// For an edge, which has another node check the password. Only the edge's host can ban the client.
+pub fn report_relayed(user: &str, facts: &LoginContext, password: Password) {
+    if password == Password::Wrong {
+        crate::authenticator::log(&LoginOutcome::BadCredentials, user, facts);
+    }
+    report_password(user, facts, password);
+}
+
+fn report_password(user: &str, facts: &LoginContext, password: Password) {
+    if let Some(observer) = PASSWORD_OBSERVER.get() {
+        observer(user, facts, password);
+    }
 }
 
 pub fn report_refusal(user: &str, facts: &LoginContext, why: &str) {
@@ -33,15 +54,15 @@ pub fn report_refusal(user: &str, facts: &LoginContext, why: &str) {
 }
 
 pub(crate) fn report_outcome(user: &str, facts: &LoginContext, outcome: &LoginOutcome) {
-    if let (LoginOutcome::BadCredentials, Some(observer)) = (outcome, FAILURE_OBSERVER.get()) {
-        observer(user, facts);
-    }
-
     let why = match outcome {
         LoginOutcome::Ok(record) => {
+            report_password(user, facts, Password::Right);
             return report(LoginAttempt { user: record.user.as_str(), facts, refusal: None });
         }
-        LoginOutcome::BadCredentials => "wrong password, or no such user",
+        LoginOutcome::BadCredentials => {
+            report_password(user, facts, Password::Wrong);
+            "wrong password, or no such user"
+        }
         LoginOutcome::Disabled => "the user database does not allow this login",
         LoginOutcome::PlaintextForbidden => "the client sent the password without TLS",
         // The reason is the operator's business, and is in the log.

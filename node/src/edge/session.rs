@@ -3,6 +3,7 @@
 use std::io;
 use std::pin::pin;
 
+use auth::attempts::{Password, report_relayed};
 use auth::mechanism::{SaslMachine, SaslStep};
 use auth::{LoginContext, Mechanism};
 use bytes::Bytes;
@@ -28,6 +29,8 @@ pub(super) struct EdgeLogin<'a> {
     pub(super) link: Option<NodeLink>,
     /// Set while the client owes its first SASL message, whose user name selects the node.
     mechanism: Option<Mechanism>,
+    /// The name of the last login, as the client sent it.
+    user: String,
     /// The input after the login command.
     unread: Bytes,
     pub(super) input_ended: &'a InputEnded,
@@ -52,6 +55,7 @@ impl ClientHandler for Edge {
             registration: &registration,
             link: None,
             mechanism: None,
+            user: String::new(),
             unread: Bytes::new(),
             input_ended: &input_ended,
         };
@@ -233,6 +237,16 @@ impl EdgeLogin<'_> {
     }
 
     pub(super) async fn forward(&mut self, request: BackendRequest) -> io::Result<LoginReply> {
+        let reply = self.send_on(request).await?;
+        if let LoginReply::Accepted { user } = &reply {
+            report_relayed(user, &self.client, Password::Right);
+        } else if let LoginReply::Failed(LoginFailed::Credentials) = reply {
+            report_relayed(&self.user, &self.client, Password::Wrong);
+        }
+        Ok(reply)
+    }
+
+    async fn send_on(&mut self, request: BackendRequest) -> io::Result<LoginReply> {
         let BackendRequest::Auth(request) = request else {
             return Ok(LoginReply::Failed(LoginFailed::Credentials));
         };
@@ -295,6 +309,7 @@ impl EdgeLogin<'_> {
 
     async fn submit(&mut self, user: &str, credentials: Credentials) -> io::Result<LoginReply> {
         self.link = None;
+        user.clone_into(&mut self.user);
         let request = EdgeRequest::Login(self.edge.describe(self.client), credentials);
         let (link, reply) = self.edge.begin_session(user, &request, self.input_ended).await?;
         self.link = Some(link);

@@ -616,7 +616,7 @@ fn record(entry: PassdbEntry) -> UserRecord {
 }
 
 /// Logs a login attempt. The user name is untrusted input, so it is quoted and truncated.
-fn log(outcome: &LoginOutcome, user: &str, facts: &LoginContext) {
+pub(crate) fn log(outcome: &LoginOutcome, user: &str, facts: &LoginContext) {
     let user: String = user.chars().take(80).collect();
     let service = facts.service;
     let remote = facts.remote;

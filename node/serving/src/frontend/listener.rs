@@ -24,6 +24,7 @@ use crate::frontend::proxy_protocol;
 
 use crate::frontend::stream::Stream;
 
+use crate::telemetry::dovecot_syslog;
 use crate::telemetry::metrics::{ByProtocol, Metrics};
 
 /// Timeout for a TLS handshake.
@@ -405,7 +406,8 @@ async fn serve_connection(
     }
 
     let span = tracing::info_span!("session", id = registration.id(), protocol = protocol.name);
-    let closing = handler.serve(stream, client, registration, protocol).instrument(span.clone()).await;
+    let session = dovecot_syslog::per_connection(handler.serve(stream, client, registration, protocol));
+    let closing = session.instrument(span.clone()).await;
     span.in_scope(|| log_end(&closing, remote));
 }
 

@@ -178,7 +178,7 @@ impl Replicator {
 }
 
 impl PeerSite {
-    fn refuses(&self, account: &Arc<dyn Replica>) -> bool {
+    pub(crate) fn refuses(&self, account: &Arc<dyn Replica>) -> bool {
         self.streams.lock().get(&account.id()).is_some_and(|stream| stream.is_refused())
     }
 

@@ -159,6 +159,9 @@ pub trait Replica: AccountHandle {
     /// Whether the free space of the account's volume has fallen into the reserve, so that new mail must be refused.
     fn is_volume_full(&self) -> bool;
 
+    /// The result of [`store::dovecot::Guids::read_lines`]. Blocking.
+    fn guid_lines(&self) -> nfs_compat::Result<Vec<u8>>;
+
     /// Whether the store links new messages, so that they must be files.
     fn links_files(&self) -> bool;
 

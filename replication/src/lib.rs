@@ -13,6 +13,7 @@ pub mod compare;
 pub mod error;
 pub mod evidence;
 mod exchange;
+mod guids;
 pub mod host;
 pub mod metrics;
 pub mod peer;

@@ -119,6 +119,8 @@ pub enum ReplicationFrame {
     /// Asks for the contents of some ranges. It is answered immediately, in pieces, the last of which is
     /// empty.
     Wanted(Bytes),
+    /// Lines of GUIDs to store, which an empty piece confirms. Without any, it asks for the receiver's own, in pieces.
+    Guids(Bytes),
     /// A message body that the receiver lacks, which follows in pieces.
     Body {
         entry: [u8; ENTRY_BYTES],
@@ -311,10 +313,12 @@ impl ReplicationCall {
     }
 
     pub async fn receipt(&mut self) -> Result<Receipt, SiteCallError> {
-        let receipt = self.receipts.message().await?;
-        receipt
-            .and_then(Receipt::from_wire)
-            .ok_or_else(|| SiteCallError("the replication stream was closed".into()))
+        self.next_receipt().await?.ok_or_else(|| SiteCallError("the replication stream was closed".into()))
+    }
+
+    /// Returns `None` if the peer has closed the stream, as it does after a frame that it does not know.
+    pub async fn next_receipt(&mut self) -> Result<Option<Receipt>, SiteCallError> {
+        Ok(self.receipts.message().await?.and_then(Receipt::from_wire))
     }
 }
 
@@ -591,6 +595,7 @@ impl ReplicationFrame {
             Self::Parts { octets } => parcel::Parcel::Parts(wire::Parts { octets }),
             Self::Compare(query) => parcel::Parcel::Question(query),
             Self::Wanted(wanted) => parcel::Parcel::Wanted(wanted),
+            Self::Guids(lines) => parcel::Parcel::Guids(lines),
             Self::Body { entry, octets, offset } => {
                 parcel::Parcel::Body(wire::Body { entry: entry.to_vec().into(), octets, offset })
             }
@@ -614,6 +619,7 @@ impl ReplicationFrame {
             parcel::Parcel::Parts(wire::Parts { octets }) => Self::Parts { octets },
             parcel::Parcel::Question(query) => Self::Compare(query),
             parcel::Parcel::Wanted(wanted) => Self::Wanted(wanted),
+            parcel::Parcel::Guids(lines) => Self::Guids(lines),
             parcel::Parcel::Body(wire::Body { entry, octets, offset }) => {
                 Self::Body { entry: entry.as_ref().try_into().ok()?, octets, offset }
             }

@@ -38,7 +38,7 @@ use super::send::scheduler::TrafficClass;
 use crate::error::ReplicationError;
 use crate::host::{Host, Replica};
 use crate::receive::partial_bodies::StreamKey;
-use crate::wire;
+use crate::{guids, wire};
 pub use handler::ReplicationHandler;
 
 /// Sent to a peer whose message bodies were refused for lack of space. Its operations have been applied.
@@ -267,6 +267,12 @@ impl InboundStream<'_> {
                 }
                 continue;
             }
+            if let ReplicationFrame::Guids(lines) = frame {
+                if !self.answer_guids(lines, receipts).await.map_err(Receipt::unavailable)? {
+                    break;
+                }
+                continue;
+            }
 
             self.add_frame(&mut batch, frame).await.map_err(Receipt::unavailable)?;
         }
@@ -317,16 +323,30 @@ impl InboundStream<'_> {
         if !self.from.policy.sends(&self.account.names()) {
             return Err(ReplicationError::NotSentToCaller);
         }
-        let mut shown = compare::encode_ranges(&self.account, wanted).await?;
+        Ok(self.send_pieces(compare::encode_ranges(&self.account, wanted).await?, receipts).await)
+    }
+
+    /// Returns `false` if the peer has disconnected.
+    async fn answer_guids(&self, lines: Bytes, receipts: &ReceiptSender) -> Result<bool, ReplicationError> {
+        let mut own = Vec::new();
+        if !lines.is_empty() {
+            guids::save(&self.account, &lines).await?;
+        } else if self.from.policy.sends(&self.account.names()) {
+            own = guids::read(&*self.receiver.host, &self.account).await?;
+        }
+        Ok(self.send_pieces(own.into(), receipts).await)
+    }
+
+    async fn send_pieces(&self, mut shown: Bytes, receipts: &ReceiptSender) -> bool {
         while !shown.is_empty() {
             let piece = shown.split_to(shown.len().min(PIECE_BYTES_MAX));
             self.from.scheduler.throttle(TrafficClass::Compare, piece.len()).await;
             self.from.peer_metrics.sent(TrafficClass::Compare, piece.len() as u64);
             if !receipts.answer(Receipt::Answer(piece)).await {
-                return Ok(false);
+                return false;
             }
         }
-        Ok(receipts.answer(Receipt::Answer(Bytes::new())).await)
+        receipts.answer(Receipt::Answer(Bytes::new())).await
     }
 
     async fn add_frame(
@@ -362,7 +382,8 @@ impl InboundStream<'_> {
             ReplicationFrame::Piece(octets) => self.add_chunk(batch, octets).await?,
             ReplicationFrame::BatchEnd { .. }
             | ReplicationFrame::Compare(_)
-            | ReplicationFrame::Wanted(_) => {}
+            | ReplicationFrame::Wanted(_)
+            | ReplicationFrame::Guids(_) => {}
         }
 
         // An empty message has no pieces.

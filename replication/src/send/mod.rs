@@ -73,7 +73,7 @@ const READ_AT_ONCE: usize = 32;
 /// Size of one read from a message.
 const READ_BYTES: usize = 1 << 20;
 
-const UNEXPECTED_REPLY: &str = "unexpected reply from the peer site";
+pub(crate) const UNEXPECTED_REPLY: &str = "unexpected reply from the peer site";
 
 /// A newly opened stream and the state that the peer reported on it.
 pub(crate) struct PeerProbe {

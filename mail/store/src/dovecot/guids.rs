@@ -80,11 +80,22 @@ impl Guids {
 
     /// Reads the result of [`Self::read_lines`].
     pub fn parse(lines: &[u8]) -> Self {
+        let mut guids = Self::default();
+        guids.add(lines);
+        guids
+    }
+
+    pub fn add(&mut self, lines: &[u8]) {
         let line = |line: &str| {
             let (id, guid) = line.split_once(' ')?;
             Some((MessageId::parse_hex(id)?, Box::from(guid)))
         };
-        Self(String::from_utf8_lossy(lines).split('\n').filter_map(line).collect())
+        self.0.extend(String::from_utf8_lossy(lines).split('\n').filter_map(line));
+    }
+
+    pub fn lines_missing_from(&self, other: &Self) -> Vec<String> {
+        let missing = self.0.iter().filter(|(id, _)| !other.0.contains_key(id));
+        missing.map(|(id, guid)| format!("{id} {guid}\n")).collect()
     }
 
     /// Returns the GUID of a message and its copies: the legacy GUID if there is one, otherwise the id.

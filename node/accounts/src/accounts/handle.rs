@@ -77,6 +77,10 @@ impl Replica for Account {
         self.volumes.is_full()
     }
 
+    fn guid_lines(&self) -> nfs_compat::Result<Vec<u8>> {
+        store::dovecot::Guids::read_lines(&*self.fs, self.home())
+    }
+
     fn has_moved(&self) -> bool {
         Self::has_moved(self)
     }

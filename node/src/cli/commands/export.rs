@@ -76,12 +76,14 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Ad
     let reader = one.reader()?;
     let to = args.to.clone();
     let out = context.blocking();
+    let node = format!("at node {}, which owns the account", context.running.name);
     let (messages, missing) = context
         .running
         .services
         .threads
         .run(Whose::Node, IoClass::Command, move || export(&*fs, &to, &reader, &found, &out))
-        .await??;
+        .await?
+        .map_err(|error| AdminError::new(error.kind, format!("{node}: {error}")))?;
 
     let dir = args.to.display().to_string();
     tracing::info!(target: replication::AUDIT, user = one.name(), messages, retained = args.retained, dir, "mail exported");

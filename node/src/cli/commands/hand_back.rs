@@ -11,16 +11,15 @@ use account::handle::AccountHandle;
 use account::owner::admin::verify::Problem;
 use auth::UserRecord;
 use futures::FutureExt as _;
-use model::{VersionVector, user_pattern};
+use model::user_pattern;
 use replication::agreement::Agreement;
 use serde_json::{Value, json};
-use store::dovecot::StoreKind;
-use store::dovecot::release::ReleaseFormat;
 use store::paths::Home;
 
-use super::release::{self, Destination, Written};
+use super::release;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::other_server::export::Written;
 use crate::accounts::homes::other_server::handover::Staging;
 use crate::admin::deletion::HandBack;
 use crate::admin::users::TargetUser;
@@ -183,7 +182,7 @@ async fn finish_earlier(
         Some(location) if is_installed => format!("handed back in {location}"),
         None if had_mail => {
             let why = "handed back at another site or to a directory, and there is no store here: \
-                       copy it to where Dovecot expects it";
+                       copy it to where Dovecot expects it. This site's log says if it has failed to write one";
             return Err(AdminError::new(ErrorKind::Data, why));
         }
         Some(_) | None => "handed back already".to_owned(),
@@ -200,11 +199,13 @@ async fn try_hand_back(
     let running = &context.running;
     let account = context.open(record).await?.account;
     if account.is_replicated() {
-        let until = time::now() + AGREEMENT_WAIT;
-        let agreed = running.replicator.agree(&account.replica(), &VersionVector::default(), until).await;
+        // Each site exports its own copy.
+        let own = account.sync_status().await?.version;
+        let agreed = running.replicator.agree(&account.replica(), &own, time::now() + AGREEMENT_WAIT).await;
         if agreed == Agreement::Incomplete {
-            return Err(AdminError::try_again("another site has mail that has not arrived yet"));
+            return Err(AdminError::try_again("the sites are still exchanging the user's mail"));
         }
+        running.replicator.share_guids(&account.replica()).await.map_err(AdminError::try_again)?;
     }
 
     let hand_back = HandBack::begin(context, user).await?;
@@ -263,13 +264,7 @@ async fn export(
 ) -> Result<Option<(Arc<Snapshot>, Written)>, AdminError> {
     refuse_left_out(context, account, staging).await?;
 
-    let to = match staging.store.at.kind {
-        StoreKind::Maildir => ReleaseFormat::Maildir,
-        StoreKind::Mdbox => ReleaseFormat::Mdbox,
-        StoreKind::Sdbox => ReleaseFormat::Sdbox,
-    };
-    let destination = Destination { root: staging.export(), to, layout: Some(staging.store.at.layout) };
-    let (snapshot, written) = release::export(context, record, destination, args).await?;
+    let (snapshot, written) = release::export(context, record, staging.destination(), args).await?;
     if !written.lost.is_empty() {
         return Err(release::lost_messages(written.lost, args));
     }

@@ -1,24 +1,25 @@
 //! `roost release` exports an account as a store that Dovecot can open.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use account::reader::Reader;
-use account::{MailboxView, MessageView, ReadError, Snapshot};
+use account::{MessageView, ReadError, Snapshot};
 use auth::UserRecord;
 use clap::{Args, ValueEnum};
 use model::{MailboxId, MailboxName};
 use serde_json::json;
 use store::body::Body;
-use store::dovecot::release::{MBOX_FILE, Mailbox, Message, Release, ReleaseFormat, SCRIPTS};
-use store::dovecot::{Guids, Layout, MaildirQuota};
-use store::format::maildir::NameEscape;
+use store::dovecot::Guids;
+use store::dovecot::release::{MBOX_FILE, ReleaseFormat, SCRIPTS};
 use store::transform::Encoding;
 
 use super::hand_back::on_files;
 use crate::accounts::Account;
+use crate::accounts::homes::other_server::export::{
+    Destination, ReleaseBodies, ReleasedBody, Written, write_contents,
+};
 use crate::admin::deletion::{AccountDeleted, HandBack};
 use crate::admin::search::unreadable;
 use crate::admin::users::UserLookup;
@@ -30,13 +31,10 @@ use crate::cli::per_user::UserOutput;
 use crate::cli::select_users::{UserPosition, UserSelector};
 use crate::cli::target::CommandTarget;
 use crate::server::options::storage::name_escape;
-use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
 /// Maximum number of missing messages listed in the error text.
 const LISTED_MAX: usize = 50;
-/// Messages between progress updates.
-const PROGRESS_EVERY: u64 = 100;
 
 /// Export an account as a store that Dovecot can open, or hand users back to Dovecot
 ///
@@ -69,14 +67,6 @@ pub(crate) struct ReleaseArgs {
     /// Write the messages without the configured compression and encryption
     #[arg(long)]
     plain: bool,
-}
-
-/// Where an export is written.
-pub(super) struct Destination {
-    pub(super) root: PathBuf,
-    pub(super) to: ReleaseFormat,
-    /// The layout that Dovecot is configured with. Without one, the names decide.
-    pub(super) layout: Option<Layout>,
 }
 
 /// Store formats, named as in Dovecot's `mail_location`.
@@ -204,7 +194,7 @@ pub(super) fn encoding(context: &Context, args: &ReleaseArgs) -> Encoding {
 pub(super) async fn export(
     context: &Context,
     record: &UserRecord,
-    Destination { root, to, layout }: Destination,
+    destination: Destination,
     args: &ReleaseArgs,
 ) -> Result<(Arc<Snapshot>, Written), AdminError> {
     let services = &context.running.services;
@@ -221,25 +211,17 @@ pub(super) async fn export(
     let account = Arc::clone(&one.account);
     let guids = legacy_guids(context, record).await?;
     let encoding = encoding(context, args);
-    let is_escaped = layout == Some(Layout::MaildirPlusPlus);
-    let escape = if is_escaped { name_escape(&context.running.config) } else { NameEscape::default() };
+    let escape = name_escape(&context.running.config);
     let mut bodies = LiveBodies { reader, account, out: context.blocking() };
     let released = Arc::clone(&snapshot);
     let release = move || {
-        let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
-        let names: Vec<_> = views(&released).map(|(name, _)| escape.stored(name)).collect();
-        let begun = match layout {
-            Some(layout) => Release::begin_with_layout(fs, &root, to, layout, &Vec::from_iter(&names), now)?,
-            None => Release::begin(fs, &root, to, &names, now)?,
-        };
-
-        let begun = begun.with_encoding(encoding).with_escape(escape);
+        let begun = destination.begin(fs, &released, escape)?.with_encoding(encoding);
         write_contents(begun, &released, &guids, &mut bodies).map_err(|failure| {
             // A hand-back in place removes its own remains.
-            if layout.is_some() {
+            if destination.layout.is_some() {
                 return failure;
             }
-            let root = root.display();
+            let root = destination.root.display();
             let message =
                 format!("{failure}; {root} is incomplete: remove it before you release the account again");
             AdminError::new(failure.kind, message)
@@ -251,7 +233,7 @@ pub(super) async fn export(
 
 /// Says what was written, and how Dovecot opens it.
 pub(super) fn describe(snapshot: &Snapshot, written: &Written, to: Format, root: &Path) -> UserOutput {
-    let mailboxes = views(snapshot).count();
+    let mailboxes = snapshot.mailboxes.views().count();
     let messages = written.messages_of(snapshot);
     let format = to.name();
     let dir = root.display();
@@ -338,96 +320,6 @@ fn sieve_instructions(scripts: &Path, active: Option<&str>) -> String {
     format!("Sieve scripts are in {}: move that into the user's home as sieve{link}\n", scripts.display())
 }
 
-/// What an export has left out, and what the operator needs to configure Dovecot.
-#[derive(Default)]
-pub(super) struct Written {
-    /// Number of messages expunged during the export.
-    expunged: u64,
-    /// Messages that were not expunged but whose bodies are missing.
-    pub(super) lost: Vec<String>,
-    needs_fs_layout: bool,
-    /// The name of the active script in the export.
-    pub(super) active_script: Option<String>,
-}
-
-impl Written {
-    pub(super) fn messages_of(&self, snapshot: &Snapshot) -> u64 {
-        snapshot.messages.saturating_sub(self.expunged + self.lost.len() as u64)
-    }
-}
-
-pub(super) enum ReleasedBody {
-    Found(Box<Body>),
-    Expunged,
-    Lost,
-}
-
-/// Where an export gets its bodies, and shows its progress. Blocking.
-pub(super) trait ReleaseBodies {
-    fn open(
-        &mut self,
-        name: &MailboxName,
-        mailbox: MailboxId,
-        message: &MessageView,
-    ) -> Result<ReleasedBody, AdminError>;
-
-    fn progress(&mut self, done: u64, total: u64) -> Result<(), AdminError>;
-}
-
-/// Writes the whole account. Blocking.
-pub(super) fn write_contents(
-    mut release: Release,
-    snapshot: &Snapshot,
-    guids: &Guids,
-    bodies: &mut dyn ReleaseBodies,
-) -> Result<Written, AdminError> {
-    let mut written = Written { needs_fs_layout: release.needs_fs_layout(), ..Written::default() };
-    let mut done = 0;
-    let mut used = (0, 0);
-
-    for (name, view) in views(snapshot) {
-        let orders = snapshot.metadata.legacy.pop3_orders(view);
-        let mut mailbox = release.mailbox(&export_mailbox(snapshot, name, view, !orders.is_empty()))?;
-        for message in view.iter() {
-            match bodies.open(name, view.id, &message)? {
-                ReleasedBody::Found(body) => {
-                    let guid = guids.of(message.message);
-                    let order = orders.get(&message.uid).copied();
-                    mailbox.push(&export_message(&message, &guid, order), &body)?;
-                    used = (used.0 + message.size, used.1 + 1);
-                }
-                ReleasedBody::Expunged => written.expunged += 1,
-                ReleasedBody::Lost => written.lost.push(format!("{name}, UID {}", message.uid)),
-            }
-
-            done += 1;
-            if done % PROGRESS_EVERY == 0 {
-                bodies.progress(done, snapshot.messages)?;
-            }
-        }
-        mailbox.finish()?;
-    }
-
-    let quota = snapshot.quota.current();
-    if quota.is_limited() {
-        release.quota(
-            MaildirQuota { bytes: quota.bytes.unwrap_or(0), messages: quota.messages.unwrap_or(0) },
-            used,
-        )?;
-    }
-
-    for script in &snapshot.scripts.all {
-        let called = release.script(&script.name, &script.text)?;
-        if script.active {
-            written.active_script = Some(called);
-        }
-    }
-
-    let subscriptions: Vec<MailboxName> = snapshot.subscriptions.iter().cloned().collect();
-    release.finish(&subscriptions)?;
-    Ok(written)
-}
-
 struct LiveBodies {
     reader: Reader,
     account: Arc<Account>,
@@ -435,6 +327,8 @@ struct LiveBodies {
 }
 
 impl ReleaseBodies for LiveBodies {
+    type Error = AdminError;
+
     fn open(
         &mut self,
         name: &MailboxName,
@@ -463,53 +357,10 @@ impl LiveBodies {
             opened => return opened.map(Some),
         }
         let latest = self.account.snapshot().ok_or(ReadError::Gone)?;
-        let place = views(&latest).find_map(|(_, view)| {
+        let place = latest.mailboxes.views().find_map(|(_, view)| {
             let known = view.iter().find(|known| known.entry == message.entry)?;
             Some((view.id, known.clone()))
         });
         place.map(|(mailbox, known)| self.reader.open(mailbox, &known)).transpose()
-    }
-}
-
-/// The selectable mailboxes, excluding names that are only parents of others.
-fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<MailboxView>)> {
-    snapshot.mailboxes.iter().filter_map(|(name, entry)| Some((name, entry.view.as_ref()?)))
-}
-
-fn export_mailbox(
-    snapshot: &Snapshot,
-    name: &MailboxName,
-    view: &MailboxView,
-    has_pop3_orders: bool,
-) -> Mailbox {
-    let keywords: BTreeSet<_> = view.flags_from(0).flat_map(|marks| marks.keywords().to_vec()).collect();
-    Mailbox {
-        name: name.clone(),
-        guid: snapshot.metadata.legacy.guid(view),
-        uid_validity: view.uid_validity,
-        uid_next: view.uid_next,
-        highest_modseq: view.highest_modseq.0,
-        first_recent: view.recent.load(Ordering::Acquire).saturating_add(1),
-        keywords: keywords.into_iter().collect(),
-        has_pop3_uidls: view.iter().any(|message| message.uidl.is_some()),
-        has_pop3_orders,
-        access: snapshot.access.get(view.id).cloned().unwrap_or_default(),
-    }
-}
-
-fn export_message<'a>(message: &'a MessageView, guid: &'a str, pop3_order: Option<u32>) -> Message<'a> {
-    Message {
-        uid: message.uid,
-        flags: message.flags,
-        keywords: message.keywords.as_deref().unwrap_or_default(),
-        modseq: message.modseq.0,
-        id: message.message,
-        guid,
-        pop3_order,
-        internal_date: message.internal_date,
-        save_date: message.save_date,
-        wire_size: message.wire_size,
-        pop3_uidl: message.uidl.as_deref(),
-        base: &message.base,
     }
 }

@@ -137,12 +137,18 @@ fn the_second_site_follows_a_hand_back_in_place_and_gets_the_account_again() {
 
     a.roost(ALL_IN_PLACE).ok();
     assert!(b.deliver_to(ADA, "early").starts_with('4'));
-    assert!(b.roost(&["release", ADA, "--hand-back"]).fails(65).contains("no store here"));
+    assert!(b.roost(&["release", ADA, "--hand-back"]).ok().contains("handed back already"));
+
+    // The export at site b is never used, so it must not bring back what Dovecot expunges at site a.
+    shell(&a, &format!("grep -rl '^Subject: there' {HOME} | xargs rm"));
 
     a.roost(&["adopt", "-A"]).ok();
     eventually("the delivery", || b.deliver_to(ADA, "after").starts_with("250").then_some(()));
     for site in [&a, &b] {
-        eventually("all messages", || (site.inbox_count(ADA) == 3).then_some(()));
+        eventually("the new message", || {
+            site.inbox_subjects(ADA).contains(&"after".to_owned()).then_some(())
+        });
+        assert!(site.inbox_count(ADA) == 2 && !site.inbox_subjects(ADA).contains(&"there".to_owned()));
     }
 }
 

@@ -174,7 +174,9 @@ impl Release {
                 ReleaseFormat::Maildir => maildir::check(name, layout),
                 ReleaseFormat::Mdbox | ReleaseFormat::Sdbox | ReleaseFormat::Mbox => mdbox::check(name),
             };
-            checked.map_err(|why| ReleaseError::Name { name: name.clone(), why })?;
+            checked
+                .and_then(|()| check_path(name))
+                .map_err(|why| ReleaseError::Name { name: name.clone(), why })?;
         }
 
         let there = names(&*fs, root)?;
@@ -345,6 +347,14 @@ fn check_unreserved(
             let why = format!("the filesystem reserves the name {entry}");
             return Err(ReleaseError::Name { name: name.clone(), why });
         }
+    }
+    Ok(())
+}
+
+/// In any format, Dovecot refuses a name that could lead out of the store.
+fn check_path(name: &MailboxName) -> Result<(), String> {
+    if name.as_str().starts_with('~') {
+        return Err("Dovecot opens no name that begins with ~".to_owned());
     }
     Ok(())
 }

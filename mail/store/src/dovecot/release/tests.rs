@@ -233,3 +233,14 @@ fn a_name_that_the_filesystem_reserves_is_refused_before_anything_is_written() {
         assert!(fs.read_dir(root).unwrap().is_empty());
     }
 }
+
+#[test]
+fn a_name_that_dovecot_cannot_open_is_refused() {
+    for to in [ReleaseFormat::Maildir, ReleaseFormat::Mdbox, ReleaseFormat::Sdbox] {
+        for name in ["~old", "~/old", "~"] {
+            let wanted = MailboxName::new(name).unwrap();
+            let begun = Release::begin(Arc::new(SimFs::new(0)), Path::new("/released"), to, [&wanted], 1);
+            assert!(matches!(begun, Err(ReleaseError::Name { name, .. }) if name == wanted), "{to:?} {name}");
+        }
+    }
+}

@@ -41,6 +41,10 @@ impl Account {
         if is_new && entry.record.is_handed_back() && !self.home_facts.may_adopt.load(Ordering::Acquire) {
             return Err(AccountError::NotAdopted);
         }
+        if is_new && entry.record.follows_hand_back() {
+            self.set_unused_export_aside(&entry, &home)?;
+            home = Home::recognise(fs, self.home())?;
+        }
         if is_new {
             self.shared.directory.check_not_returning(&entry)?;
             self.check_home_unheld()?;

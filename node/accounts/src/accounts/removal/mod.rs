@@ -12,6 +12,7 @@
 pub mod aside;
 pub mod kept_account;
 mod moved_files;
+pub(in crate::accounts) mod peer_export;
 mod plan;
 pub mod proof;
 pub mod queue;
@@ -305,7 +306,11 @@ impl Removal<'_> {
             }
         };
         plan.prepare(&*self.account.fs)?;
-        self.finish(plan)
+        let outcome = self.finish(plan)?;
+        if self.is_peers_hand_back() {
+            self.install_own_copy()?;
+        }
+        Ok(outcome)
     }
 
     /// Whether files without a journal are a panel's new ones, or those of the account that this one is merged into.
@@ -364,6 +369,9 @@ impl Removal<'_> {
             Some(owner) => Rescue::new(self, owner, provenance).queue()?,
             None => if_unreadable,
         };
+        if self.is_peers_hand_back() && provenance == Provenance::Journal {
+            self.export_own_copy(owner.as_ref())?;
+        }
 
         // Opening can have added files.
         plan = self.survey(found)?;

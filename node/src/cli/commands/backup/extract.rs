@@ -14,15 +14,19 @@ use rpc::admin::Progress;
 use serde_json::json;
 use store::body::Body;
 use store::dovecot::Guids;
-use store::dovecot::release::{Release, ReleaseFormat};
+use store::dovecot::release::ReleaseFormat;
+use store::format::maildir::NameEscape;
 use store::read_only::ReadOnlyFile;
 
+use crate::accounts::homes::other_server::export::{
+    Destination, ReleaseBodies, ReleasedBody, write_contents,
+};
 use crate::admin::moment::Moment;
 use crate::admin::restore::selection::Selector;
 use crate::admin::restore::{RestoreOptions, report, source};
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
-use crate::cli::commands::release::{self, ReleaseBodies, ReleasedBody};
+use crate::cli::commands::release;
 use crate::cli::exit::{Exit, print_line};
 use crate::cli::progress::ProgressDisplay;
 use crate::server::{load_config, options};
@@ -63,15 +67,14 @@ pub(crate) fn run(args: &ExtractArgs, globals: &Globals) -> Result<Exit, AdminEr
     let mut bodies =
         BackupBodies { stored: repository.bodies(account)?, display: ProgressDisplay::default() };
     let root = std::path::absolute(&args.to)?;
-    let names = snapshot.mailboxes.views().map(|(name, _)| name);
-    let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
-    let begun = Release::begin(Arc::new(DiskFs::new()), &root, ReleaseFormat::Maildir, names, now)?;
+    let destination = Destination { root: root.clone(), to: ReleaseFormat::Maildir, layout: None };
+    let begun = destination.begin(Arc::new(DiskFs::new()), &snapshot, NameEscape::default())?;
 
     let incomplete = |error: AdminError| {
         AdminError::new(error.kind, format!("{error}; {} is incomplete: remove it", root.display()))
     };
     let guids = Guids::parse(&backup.guids);
-    let written = release::write_contents(begun, &snapshot, &guids, &mut bodies).map_err(incomplete)?;
+    let written = write_contents(begun, &snapshot, &guids, &mut bodies).map_err(incomplete)?;
     bodies.display.clear();
     problems.extend(written.lost.iter().map(|which| format!("{which}: the backup has no sound copy")));
 
@@ -111,6 +114,8 @@ struct BackupBodies {
 }
 
 impl ReleaseBodies for BackupBodies {
+    type Error = AdminError;
+
     fn open(
         &mut self,
         _: &MailboxName,

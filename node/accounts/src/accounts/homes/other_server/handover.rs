@@ -5,6 +5,8 @@
 //! 3. The account is handed back. Of the store, that sets aside only what the export replaces.
 //! 4. The export moves into place, and the note is removed.
 //!
+//! A peer site takes the same steps with its own copy when it learns of the hand-back ([`crate::accounts::removal::peer_export`]).
+//!
 //! The account goes on after a crash before step 3. After a later one it is deferred, and step 4 can be repeated. All
 //! functions block.
 //!
@@ -20,11 +22,12 @@ use model::utf7::encode_utf7;
 use nfs_compat::{EntryKind, Error, Fs, IfPresent as _, Result, publish};
 use serde::{Deserialize, Serialize};
 use store::destroy::{HAND_BACK_STAGING, remove_staged};
-use store::dovecot::release::SCRIPTS;
+use store::dovecot::release::{ReleaseFormat, SCRIPTS};
 use store::dovecot::{Layout, LegacyStore, Location, StoreKind};
 use store::format::maildir::ID_FILE;
 use store::paths::Home;
 
+use super::export::Destination;
 use super::place::{DBOX_MAILS, DovecotStore, holds};
 use super::scripts::ExportedScripts;
 use crate::accounts::error::AccountError;
@@ -80,9 +83,17 @@ pub struct Handover {
 }
 
 impl Staging {
-    /// Where the export is to be written.
-    pub fn export(&self) -> PathBuf {
+    fn export(&self) -> PathBuf {
         self.directory.join(STORE)
+    }
+
+    pub fn destination(&self) -> Destination {
+        let to = match self.store.at.kind {
+            StoreKind::Maildir => ReleaseFormat::Maildir,
+            StoreKind::Mdbox => ReleaseFormat::Mdbox,
+            StoreKind::Sdbox => ReleaseFormat::Sdbox,
+        };
+        Destination { root: self.export(), to, layout: Some(self.store.at.layout) }
     }
 
     /// Whether the hand-back leaves this file or directory where it is.
@@ -120,11 +131,8 @@ impl AccountFiles<'_> {
             .any(|name| fs.read_link(&home.home().join(name)).is_ok_and(|to| home.home().join(to) == *root));
         let is_usual = store::dovecot::HOME_STORES.iter().any(|name| home.home().join(name) == *root);
         let is_foreign = !is_used && !is_linked && !is_usual;
-        let has_nested_folders =
-            (store.at.kind, store.at.layout) == (StoreKind::Maildir, Layout::Directories);
-
-        let theirs = if is_foreign || has_nested_folders { self.read_as_dovecot(&store)? } else { None };
-        let has_other_mail = is_foreign && theirs.as_ref().is_some_and(LegacyStore::has_messages);
+        let theirs = if is_foreign { self.read_as_dovecot(&store)? } else { None };
+        let has_other_mail = theirs.as_ref().is_some_and(LegacyStore::has_messages);
         if has_other_mail || !self.is_own_place(&home, &store)? {
             return Err(refuse(&format!("{} is not the store of this account", root.display())));
         }
@@ -134,13 +142,21 @@ impl AccountFiles<'_> {
         remove_staged(fs, &beside.join(HAND_BACK_STAGING), EntryKind::Directory).if_present()?;
         let directory = beside.join(HAND_BACK_STAGING).join(time::unix_us().to_string());
 
-        let mut folders = BTreeSet::new();
-        if has_nested_folders {
-            let all = theirs.iter().flat_map(|theirs| &theirs.mailboxes);
-            folders.extend(all.filter_map(|mailbox| mailbox.name.levels().next().map(encode_utf7)));
-        }
-        let superseded = superseded(fs, &store, &folders)?;
+        let superseded = superseded(fs, &store, &self.nested_folders(&store)?)?;
         Ok(Staging { store, directory, superseded })
+    }
+
+    /// The directories of the top folders, if the store is a Maildir with `LAYOUT=fs`.
+    pub(in crate::accounts) fn nested_folders(
+        &self,
+        store: &DovecotStore,
+    ) -> std::result::Result<BTreeSet<String>, AccountError> {
+        if (store.at.kind, store.at.layout) != (StoreKind::Maildir, Layout::Directories) {
+            return Ok(BTreeSet::new());
+        }
+        let theirs = self.read_as_dovecot(store)?;
+        let all = theirs.iter().flat_map(|theirs| &theirs.mailboxes);
+        Ok(all.filter_map(|mailbox| mailbox.name.levels().next().map(encode_utf7)).collect())
     }
 
     /// Arranges a finished export as Dovecot's configuration wants it, and fails if a part could not get to its place.
@@ -194,13 +210,12 @@ impl AccountFiles<'_> {
             .map_err(|error| Error::new("read", &note, std::io::Error::other(error)))
     }
 
-    /// The saved handover, if this site's hand-back was made with it.
+    /// The saved handover, if it is that of the last deletion, and that is a hand-back.
     fn recorded_handover(&self, record: &AccountRecord) -> Result<Option<Handover>> {
         let last = record.deletions.last().map(|deletion| deletion.of);
-        let is_ordered_here = record.deletions.iter().any(|deletion| {
-            Some(deletion.of) == last && deletion.site == Some(self.shared.site) && deletion.is_hand_back()
-        });
-        Ok(self.saved_handover()?.filter(|handover| is_ordered_here && Some(handover.of) == last))
+        let is_hand_back =
+            record.deletions.iter().any(|deletion| Some(deletion.of) == last && deletion.is_hand_back());
+        Ok(self.saved_handover()?.filter(|handover| is_hand_back && Some(handover.of) == last))
     }
 
     /// Drops the export of an attempt that ended before the account was handed back.
@@ -325,7 +340,11 @@ impl Handover {
 }
 
 /// The entries of the root that belong to the mailboxes. `folders` are those of a Maildir with `LAYOUT=fs`.
-fn superseded(fs: &dyn Fs, store: &DovecotStore, folders: &BTreeSet<String>) -> Result<Vec<PathBuf>> {
+pub(in crate::accounts) fn superseded(
+    fs: &dyn Fs,
+    store: &DovecotStore,
+    folders: &BTreeSet<String>,
+) -> Result<Vec<PathBuf>> {
     let root = &store.at.root;
     let kinds = [Some(store.at.kind), Location::recognise(fs, root)?.map(|found| found.kind)];
     let is_maildir = kinds.contains(&Some(StoreKind::Maildir));

@@ -3,6 +3,7 @@
 
 mod caches;
 pub mod evidence;
+pub mod export;
 pub mod handover;
 pub mod place;
 mod scripts;

@@ -15,9 +15,9 @@ pub(super) const DBOX_MAILS: &str = "dbox-Mails";
 pub struct DovecotStore {
     pub at: Location,
     /// `INDEX=`, unless that is the root.
-    pub(super) index: Option<PathBuf>,
+    pub(crate) index: Option<PathBuf>,
     /// `CONTROL=`, unless that is the root.
-    pub(super) control: Option<PathBuf>,
+    pub(crate) control: Option<PathBuf>,
     pub(super) list_index: Option<PathBuf>,
     /// The directory in the root that `INBOX=` names.
     pub(super) inbox: Option<String>,

@@ -65,7 +65,12 @@ pub trait AccountHandle: Send + Sync {
         uids: Vec<Uid>,
         to: MailboxName,
     ) -> Result<usize, Refused> {
-        let response = self.request(Change::Move { from, uids, to }.into()).await?;
+        self.transfer(Change::Move { from, uids, to }).await
+    }
+
+    /// Sends [`Change::Copy`] or [`Change::Move`], and returns the number of messages.
+    async fn transfer(&self, change: Change) -> Result<usize, Refused> {
+        let response = self.request(change.into()).await?;
         let Reply::Copied { uids, awaited, .. } = response.reply else { return Err(wrong_reply()) };
         Ok(uids.len() + awaited.len())
     }

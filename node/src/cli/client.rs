@@ -13,6 +13,7 @@ use super::commands::auth::AuthCommand;
 use super::commands::sieve::SieveCommand;
 use super::exit::{Exit, eprint_line};
 use super::progress::ProgressDisplay;
+use super::setup::invite_offline;
 use super::{Command, Globals, prompt};
 use crate::admin::login::TestLogin;
 use crate::admin::{AdminError, ErrorKind, wire};
@@ -29,6 +30,12 @@ pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) ->
     }
 
     let socket = socket?;
+    if let Command::Invite(args) = command
+        && (globals.socket.is_none() || globals.config.is_some())
+        && let Some(config) = invite_offline::unstarted_site(globals)
+    {
+        return invite_offline::run(&super::commands::invite::operation(args)?, config, globals);
+    }
     if let Command::Account(AccountCommand::Restored(users)) = command
         && users.are_all()
         && (globals.socket.is_none() || globals.config.is_some())
@@ -54,10 +61,14 @@ pub(super) enum CommandInput {
 
 /// Runs an operation on the node, and returns its reply. Nothing is printed.
 pub(super) fn ask<T: DeserializeOwned>(socket: &Path, arguments: Vec<String>) -> Result<T, AdminError> {
+    wire::decode(&collect(socket, arguments)?)
+}
+
+pub(super) fn collect(socket: &Path, arguments: Vec<String>) -> Result<Vec<u8>, AdminError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut client = AdminClient::connect(socket).await?;
-        wire::decode(&wire::collect(client.run(arguments, tokio::io::empty()).await?).await?)
+        wire::collect(client.run(arguments, tokio::io::empty()).await?).await
     })
 }
 

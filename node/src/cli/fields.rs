@@ -66,7 +66,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<(String, Field)>, AdminError> {
         let Some(field) = field(name) else {
             return Err(AdminError::usage(format!("unknown field {name}; expected one of {KNOWN}")));
         };
-        if !fields.iter().any(|(_, known)| *known == field) {
+        if !fields.iter().any(|(typed, known)| *known == field && (field != Field::User || typed == name)) {
             fields.push((name.to_owned(), field));
         }
     }
@@ -98,7 +98,7 @@ fn field(name: &str) -> Option<Field> {
     }
 
     Some(match lower.as_str() {
-        "user" => Field::User,
+        "user" | "username" => Field::User,
         "mailbox" => Field::Mailbox,
         "mailbox-guid" => Field::MailboxGuid,
         "seq" => Field::Seq,

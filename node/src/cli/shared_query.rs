@@ -29,8 +29,8 @@ fn query_use(command: &Command) -> Option<QueryUse> {
         (1, &[Right::Read, Right::Write, Right::Seen, Right::Trash])
     } else if matches!(command, Command::Expunge(_)) {
         (0, REMOVE)
-    } else if matches!(command, Command::Move(_)) {
-        (1, REMOVE)
+    } else if let Command::Move(args) = command {
+        (1, if args.keep { &[Right::Read] } else { REMOVE })
     } else {
         return None;
     };

@@ -1,10 +1,12 @@
 //! Saves, moves and expunges messages, and reclaims their space.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use account::api::{Append, AppendedUids, Expunge, NewMessage};
+use account::api::{Append, AppendedUids, Change, Expunge, NewMessage};
 use account::handle::AccountHandle;
+use account::reader::Reader;
 use async_trait::async_trait;
 use model::rights::Right;
 use model::{MailboxName, VersionVector};
@@ -15,21 +17,61 @@ use store::spool::{Incoming, Spooled};
 
 use super::namespaces::elsewhere;
 use super::query::ParsedQuery;
-use super::search::{CHANGE_BATCH, search_account};
+use super::search::{CHANGE_BATCH, MailboxMatches, search_account, unreadable};
 use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
+const HEADER_BYTES_MAX: usize = 1 << 20;
+
 #[derive(Serialize)]
 pub struct ExpungeMessages {
     /// The words of a [`ParsedQuery`].
     pub query: Vec<String>,
+    pub duplicates: Option<DuplicateKey>,
+}
+
+/// What makes a message the duplicate of another.
+#[derive(Clone, Copy, Debug, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum DuplicateKey {
+    /// Both are copies of one stored message
+    Guid,
+    /// Both have the same Message-ID header
+    MessageId,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct MessagesExpunged {
     pub expunged: usize,
+}
+
+impl DuplicateKey {
+    /// Keeps only the matches whose key an earlier one has. Blocking.
+    fn duplicates_in(self, mut found: MailboxMatches, reader: &Reader) -> Result<MailboxMatches, AdminError> {
+        let mut seen = HashSet::new();
+        for message in std::mem::take(&mut found.messages) {
+            let key = match self {
+                Self::Guid => Some(format!("{} {}", message.message, message.content.id()).into_bytes()),
+                Self::MessageId => {
+                    let body = reader
+                        .open(found.view.id, &message)
+                        .map_err(|error| unreadable(&found.name, &message, error))?;
+                    message_id(&body.read_header(HEADER_BYTES_MAX)?)
+                }
+            };
+            if key.is_some_and(|key| !seen.insert(key)) {
+                found.messages.push(message);
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn message_id(header: &[u8]) -> Option<Vec<u8>> {
+    let field = message::header::fields_named(header, b"message-id").next()?;
+    Some(field.unfolded(HEADER_BYTES_MAX).trim_ascii().to_vec()).filter(|id| !id.is_empty() && id != b"<>")
 }
 
 impl ExpungeMessages {
@@ -57,7 +99,12 @@ impl AccountOperation for ExpungeMessages {
         let one = context.open(&user.record).await?;
 
         let mut expunged = 0;
-        for found in search_account(&one, &query).await? {
+        for mut found in search_account(&one, &query).await? {
+            if let Some(key) = self.duplicates {
+                let reader = one.reader()?;
+                let select = move || key.duplicates_in(found, &reader);
+                found = context.running.services.threads.run(Whose::Node, IoClass::Command, select).await??;
+            }
             for uids in found.uids().chunks(CHANGE_BATCH) {
                 let which = Expunge::ByOperator(uids.to_vec());
                 expunged += one.account.expunge((&*found.view).into(), which).await?.len();
@@ -72,6 +119,8 @@ pub struct MoveMessages {
     pub to: MailboxName,
     /// The words of a [`ParsedQuery`].
     pub query: Vec<String>,
+    /// True for a copy.
+    pub keep: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -96,10 +145,16 @@ impl AccountOperation for MoveMessages {
         }
 
         let mut moved = 0;
-        for found in search_account(&one, &query).await?.into_iter().filter(|found| found.name != self.to) {
+        for found in
+            search_account(&one, &query).await?.into_iter().filter(|found| self.keep || found.name != self.to)
+        {
             for uids in found.uids().chunks(CHANGE_BATCH) {
-                moved +=
-                    one.account.move_messages((&*found.view).into(), uids.to_vec(), self.to.clone()).await?;
+                let from = (&*found.view).into();
+                let uids = uids.to_vec();
+                let to = self.to.clone();
+                let change =
+                    if self.keep { Change::Copy { from, uids, to } } else { Change::Move { from, uids, to } };
+                moved += one.account.transfer(change).await?;
             }
         }
         Ok(MessagesMoved { moved })

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::admin::AdminError;
-use crate::admin::messages::ExpungeMessages;
+use crate::admin::messages::{DuplicateKey, ExpungeMessages};
 use crate::admin::query::ParsedQuery;
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
@@ -20,6 +20,9 @@ use crate::time;
 pub(crate) struct ExpungeArgs {
     #[command(flatten)]
     which: UserAndQuery,
+    /// Expunge only the matches that repeat an earlier one of their mailbox in this respect
+    #[arg(long, value_name = "KEY")]
+    duplicates: Option<DuplicateKey>,
 }
 
 impl ExpungeArgs {
@@ -32,7 +35,7 @@ pub(crate) async fn run(context: &Context, args: &ExpungeArgs) -> Result<Exit, A
     let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First)
         .await?
         .only_current();
-    let expunge = ExpungeMessages { query: chosen.rest.clone() };
+    let expunge = ExpungeMessages { query: chosen.rest.clone(), duplicates: args.duplicates };
     // These errors would repeat for every user. Only an owner's clock matters.
     if chosen.are_local(context) {
         expunge.checked_query()?;

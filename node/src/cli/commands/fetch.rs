@@ -148,8 +148,7 @@ impl Printer {
             Layout::Pager => self.pager(source, values)?,
             Layout::Flow => {
                 let pairs = self.fields.iter().zip(values);
-                let pairs =
-                    pairs.map(|((name, _), value)| Ok(format!("{name}={}", one_line(source, value)?)));
+                let pairs = pairs.map(|((name, _), value)| Ok(title(name, "=") + &one_line(source, value)?));
                 let line = pairs.collect::<Result<Vec<_>, AdminError>>()?.join(" ");
                 self.print(format!("{line}\n"))?;
             }
@@ -191,7 +190,7 @@ impl Printer {
                 self.print(format!("{name}:\n"))?;
                 self.octets(source, *offset, *length)?;
             } else {
-                self.print(format!("{name}: {}\n", one_line(source, value)?))?;
+                self.print(format!("{}{}\n", title(name, ": "), one_line(source, value)?))?;
             }
         }
         Ok(())
@@ -247,4 +246,9 @@ fn read_all(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<Vec
         }
     }
     Ok(octets)
+}
+
+/// doveadm prints the user of `-A` without a title.
+fn title(name: &str, separator: &str) -> String {
+    if name == "Username" { String::new() } else { format!("{name}{separator}") }
 }

@@ -23,6 +23,9 @@ pub(crate) struct MoveArgs {
     /// The user, the mailbox to move to, then IMAP search keys and MAILBOX NAME
     #[arg(value_names = ["USER", "MAILBOX", "QUERY"], num_args = 1.., required = true)]
     words: Vec<String>,
+    /// Copy the messages, so that they also stay where they are
+    #[arg(long)]
+    pub(crate) keep: bool,
 }
 
 impl MoveArgs {
@@ -36,9 +39,10 @@ pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Admi
     let Some((mailbox, query)) = chosen.rest.split_first() else {
         return Err(AdminError::usage("specify the destination MAILBOX"));
     };
-    let operation = MoveMessages { to: parse_name(mailbox)?, query: query.to_vec() };
+    let operation = MoveMessages { to: parse_name(mailbox)?, query: query.to_vec(), keep: args.keep };
 
     // This error would repeat for every user.
     ParsedQuery::parse(query, time::unix_s())?;
-    run_for_each(context, chosen, &operation, |reply| format!("{} moved", reply.moved)).await
+    let verb = if args.keep { "copied" } else { "moved" };
+    run_for_each(context, chosen, &operation, move |reply| format!("{} {verb}", reply.moved)).await
 }

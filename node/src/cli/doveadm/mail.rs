@@ -1,4 +1,4 @@
-//! The doveadm commands that work on accounts, which `-u` or `-A` selects.
+//! The doveadm commands that work on accounts, which `-u`, `-A` or `-F` selects.
 
 use model::MailboxName;
 use serde_json::json;
@@ -7,13 +7,14 @@ use super::DoveadmCall;
 use super::send::UserReplies;
 use crate::admin::acl::{AclChange, AddRights, DeleteAclEntry, GetAcl, RemoveRights, SetRights};
 use crate::admin::doveadm::{
-    ACL, Column, MAILBOX, QUOTA, Rows, acl_rows, mailbox_rows, quota_rows, removal_query, with_other_accounts,
+    ACL, Column, MAILBOX, QUOTA, Rows, acl_rows, mailbox_rows, quota_rows, removal_query, with_local_names,
+    with_other_accounts,
 };
 use crate::admin::mailboxes::{
     CreateMailboxes, DeleteMailboxes, GetMailboxStatus, ListMailboxes, MailboxStatus, RenameMailbox,
     SubscribeMailboxes, UnsubscribeMailboxes, parse_name, parse_names,
 };
-use crate::admin::messages::{ExpungeMessages, MoveMessages, PurgeAccount, SaveMessage};
+use crate::admin::messages::{DuplicateKey, ExpungeMessages, MoveMessages, PurgeAccount, SaveMessage};
 use crate::admin::quota::{GetQuota, RecalcQuota};
 use crate::admin::scripts::{
     ActivateScript, DeleteScript, GetScript, ListScripts, PutScript, ScriptEntry, ScriptList,
@@ -43,20 +44,44 @@ impl DoveadmCall {
                 let mailbox = self.mailbox_name(self.option('m').unwrap_or("INBOX"))?;
                 self.with_input(&SaveMessage { mailbox })
             }
-            (["expunge"], query) => {
-                Ok(self.for_users(&ExpungeMessages { query: removal_query(self.names, query)? })?.exit)
+            (["expunge"], query) => Ok(self
+                .for_users(&ExpungeMessages { query: removal_query(self.names, query)?, duplicates: None })?
+                .exit),
+            (["deduplicate"], query) => {
+                let key =
+                    if self.option('m').is_some() { DuplicateKey::MessageId } else { DuplicateKey::Guid };
+                let query = with_local_names(self.names, query);
+                Ok(self.for_users(&ExpungeMessages { query, duplicates: Some(key) })?.exit)
+            }
+            (["flags", verb @ ("add" | "remove" | "replace")], [flags, query @ ..]) => {
+                let operands = [vec![flags.clone()], with_local_names(self.names, query)].concat();
+                self.run_silently(&["flags", verb], &operands)
+            }
+            (["copy"], [to, query @ ..]) => {
+                let query = with_local_names(self.names, query);
+                Ok(self.for_users(&MoveMessages { to: self.mailbox_name(to)?, query, keep: true })?.exit)
             }
             (["import"], _) => self.import(),
             (["backup" | "sync"], [location]) if self.option('R').is_some() => self.restore(location),
             (["backup" | "sync"], [location]) => self.backup(location),
             (["move"], [to, query @ ..]) => {
-                let operation =
-                    MoveMessages { to: self.mailbox_name(to)?, query: removal_query(self.names, query)? };
+                let operation = MoveMessages {
+                    to: self.mailbox_name(to)?,
+                    query: removal_query(self.names, query)?,
+                    keep: false,
+                };
                 Ok(self.for_users(&operation)?.exit)
             }
             (["search"], query) if self.option('f').is_none() => self.relay(&["search"], query),
             (["fetch"], rest) => {
-                self.relay(&["fetch", "--format", self.option('f').unwrap_or("pager")], rest)
+                let mut rest = rest.to_vec();
+                if let Some(fields) = rest.first_mut().filter(|_| self.is_many()) {
+                    fields.insert_str(
+                        0,
+                        if self.option('f') == Some("json") { "username " } else { "Username " },
+                    );
+                }
+                self.relay(&["fetch", "--format", self.option('f').unwrap_or("pager")], &rest)
             }
             (["index"], [_]) => self.index(),
             _ => Err(self.unsupported()),

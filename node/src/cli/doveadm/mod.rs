@@ -10,7 +10,10 @@ mod send;
 mod status;
 mod users;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
+use std::sync::Arc;
 
 use clap::Args;
 use codec::imap::MailboxNaming;
@@ -18,7 +21,7 @@ use codec::imap::MailboxNaming;
 use super::commands::config::reload;
 use super::commands::pw::{self, PwArgs};
 use super::exit::{Exit, print_line};
-use super::{Globals, prompt};
+use super::{Globals, prompt, stand_ins};
 use crate::admin::AdminError;
 use crate::admin::login::{FlushAuthCache, TestLogin};
 use crate::admin::sessions::KickUser;
@@ -27,11 +30,11 @@ use crate::server::load_config;
 
 /// Run a doveadm command, for control panels and scripts that were written for Dovecot
 ///
-/// Supported: pw, reload, log reopen, user, who, kick, auth test, auth cache flush, quota get|recalc, mailbox list|
-/// status|path|create|delete|rename|subscribe|unsubscribe, search, fetch, move, expunge, import, backup, sync, save,
-/// purge, index, force-resync, fts rescan|optimize, acl get|set|add|remove|delete, sieve list|get|put|activate|
-/// deactivate|delete, dict get|iter|set|unset, and replicator|director|service status. A link to roost named doveadm or
-/// dsync runs this command.
+/// Supported: pw, reload, stop, log reopen, user, who, kick, auth test, auth cache flush, quota get|recalc, mailbox
+/// list|status|path|create|delete|rename|subscribe|unsubscribe, search, fetch, flags add|remove|replace, copy, move,
+/// expunge, deduplicate, import, backup, sync, save, purge, index, force-resync, fts rescan|optimize, acl get|set|add|
+/// remove|delete, sieve list|get|put|activate|deactivate|delete, dict get|iter|set|unset, and replicator|director|
+/// service status. Where -A works, so does -F FILE. A link to roost named doveadm or dsync runs this command.
 #[derive(Debug, Args)]
 pub(crate) struct DoveadmArgs {
     /// The arguments of doveadm, such as: -f flow quota get -u USER
@@ -39,13 +42,26 @@ pub(crate) struct DoveadmArgs {
     arguments: Vec<String>,
 }
 
-const WITH_SUBCOMMAND: [&str; 11] =
-    ["quota", "mailbox", "acl", "sieve", "fts", "auth", "log", "dict", "replicator", "director", "service"];
+const WITH_SUBCOMMAND: [&str; 12] = [
+    "quota",
+    "flags",
+    "mailbox",
+    "acl",
+    "sieve",
+    "fts",
+    "auth",
+    "log",
+    "dict",
+    "replicator",
+    "director",
+    "service",
+];
 
 struct DoveadmCall {
     globals: Globals,
     /// The node's configuration, or the defaults if it cannot be read.
-    settings: config::Config,
+    settings: Arc<config::Config>,
+    output: Output,
     names: MailboxNaming,
     /// One word, or two separated by a space.
     command: String,
@@ -54,11 +70,40 @@ struct DoveadmCall {
     operands: Vec<String>,
 }
 
+/// Where a call's rows go.
+enum Output {
+    /// The node's errors then go to standard error.
+    Printed,
+    Captured(RefCell<Vec<u8>>),
+}
+
 pub(super) fn run(args: DoveadmArgs, globals: &Globals) -> Result<Exit, AdminError> {
-    let call = DoveadmCall::parse(args.arguments, globals.clone())?;
+    let settings = |globals: &Globals| Arc::new(load_config(&globals.config_file()).unwrap_or_default());
+    execute(&DoveadmCall::parse(args.arguments, globals.clone(), settings)?)
+}
+
+/// Returns what a call would print.
+pub(super) fn capture(
+    words: &[&str],
+    settings: &Arc<config::Config>,
+    socket: &Path,
+) -> Result<Vec<u8>, AdminError> {
+    let globals = Globals { socket: Some(socket.to_owned()), config: None, json: false };
+    let call = DoveadmCall::parse(words.iter().map(|word| (*word).to_owned()).collect(), globals, |_| {
+        Arc::clone(settings)
+    })?;
+    let call = DoveadmCall { output: Output::Captured(RefCell::default()), ..call };
+    match (execute(&call)?, call.output) {
+        (Exit::Ok, Output::Captured(rows)) => Ok(rows.into_inner()),
+        _ => Err(AdminError::try_again(format!("doveadm {} has failed", call.command))),
+    }
+}
+
+fn execute(call: &DoveadmCall) -> Result<Exit, AdminError> {
     match (call.command.as_str(), &call.operands[..]) {
         ("pw", []) => call.pw(),
         ("reload", []) => reload::send_to(&call.globals, &mut std::io::sink()),
+        ("stop", []) => stand_ins::stop_node(call.option('c')),
         ("kick", [user]) => call.on_site(&KickUser { user: user.clone() }),
         ("auth test", [user]) => call.test_login(user, prompt::password("Password: ")?),
         ("auth test", [user, password]) => call.test_login(user, password.clone()),
@@ -76,7 +121,11 @@ pub(super) fn run(args: DoveadmArgs, globals: &Globals) -> Result<Exit, AdminErr
 }
 
 impl DoveadmCall {
-    fn parse(words: Vec<String>, mut globals: Globals) -> Result<Self, AdminError> {
+    fn parse(
+        words: Vec<String>,
+        mut globals: Globals,
+        settings: impl FnOnce(&Globals) -> Arc<config::Config>,
+    ) -> Result<Self, AdminError> {
         let mut words = VecDeque::from(words);
         let mut options = BTreeMap::new();
         let mut operands = Vec::<String>::new();
@@ -94,6 +143,7 @@ impl DoveadmCall {
                 ["mailbox", "list" | "create" | "rename"] | ["import", ..] => ("u", "As8"),
                 ["sieve", "put"] => ("u", "a"),
                 ["save"] => ("mu", ""),
+                ["deduplicate"] => ("u", "Am"),
                 ["auth", ..] => ("", ""),
                 _ => ("u", "A"),
             };
@@ -107,7 +157,7 @@ impl DoveadmCall {
                 ("--", _) => operands.extend(words.drain(..)),
                 ("--config", _) => globals.config = words.pop_front().map(Into::into),
                 ("--socket", _) => globals.socket = words.pop_front().map(Into::into),
-                (_, Some(letter)) if valued.contains(letter) => {
+                (_, Some(letter)) if valued.contains(letter) || (letter == 'F' && flags.contains('A')) => {
                     let value = if word.len() > 2 { Some(word[2..].to_owned()) } else { words.pop_front() };
                     let value = value.ok_or_else(|| AdminError::usage(format!("{word} needs a value")))?;
                     // Scripts turn plugins off for a backup, which changes nothing here.
@@ -133,8 +183,16 @@ impl DoveadmCall {
             1
         };
         let command = operands.drain(..length.min(operands.len())).collect::<Vec<_>>().join(" ");
-        let settings = load_config(&globals.config_file()).unwrap_or_default();
-        Ok(Self { globals, names: protocols::names(&settings), settings, command, options, operands })
+        let settings = settings(&globals);
+        Ok(Self {
+            globals,
+            output: Output::Printed,
+            names: protocols::names(&settings),
+            settings,
+            command,
+            options,
+            operands,
+        })
     }
 
     fn option(&self, letter: char) -> Option<&str> {

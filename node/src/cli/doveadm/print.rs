@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use super::DoveadmCall;
+use super::{DoveadmCall, Output};
 use crate::admin::AdminError;
 use crate::admin::doveadm::{Column, to_json};
 
@@ -19,7 +19,11 @@ impl DoveadmCall {
         rows: &[Vec<String>],
     ) -> Result<(), AdminError> {
         let text = render(self.option('f').unwrap_or(format), columns, rows)?;
-        Ok(std::io::stdout().write_all(text.as_bytes())?)
+        match &self.output {
+            Output::Printed => std::io::stdout().write_all(text.as_bytes())?,
+            Output::Captured(rows) => rows.borrow_mut().extend(text.bytes()),
+        }
+        Ok(())
     }
 }
 

@@ -1,8 +1,11 @@
-//! Sends operations to the node, for the users that `-u` or `-A` selects. The node's errors go to standard error.
+//! Sends operations to the node, for the users that `-u`, `-A` or `-F` selects. The node's errors go to standard error.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 
-use super::DoveadmCall;
+use nfs_compat::{DiskFs, Fs as _};
+
+use super::{DoveadmCall, Output};
 use crate::admin::doveadm::with_local_names;
 use crate::admin::quota::RecalcQuota;
 use crate::admin::scripts::ListScripts;
@@ -10,6 +13,8 @@ use crate::admin::users::is_pattern;
 use crate::admin::{AccountOperation, AdminError, SiteOperation, wire};
 use crate::cli::client::{self, CommandInput};
 use crate::cli::exit::Exit;
+
+const USER_LIST_BYTES_MAX: u64 = 256 << 20;
 
 pub(super) struct UserReplies<R> {
     pub(super) exit: Exit,
@@ -24,8 +29,26 @@ impl DoveadmCall {
             .ok_or_else(|| AdminError::usage("specify -u USER or -A"))
     }
 
+    /// Each is a name or a pattern.
+    fn selection(&self) -> Result<Vec<String>, AdminError> {
+        let Some(file) = self.option('F') else { return Ok(vec![self.users()?.to_owned()]) };
+        let text = if file == "-" {
+            std::io::read_to_string(std::io::stdin())?.into_bytes()
+        } else {
+            DiskFs::new().read(file.as_ref(), USER_LIST_BYTES_MAX)?
+        };
+
+        let text = auth::passdb::decode_text(&text);
+        let names: Vec<String> =
+            text.lines().map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect();
+        match names.iter().find(|name| is_pattern(name)) {
+            Some(pattern) => Err(AdminError::usage(format!("-F takes names, and {pattern} is a pattern"))),
+            None => Ok(names),
+        }
+    }
+
     pub(super) fn is_many(&self) -> bool {
-        self.users().is_ok_and(is_pattern)
+        self.option('F').is_some() || self.users().is_ok_and(is_pattern)
     }
 
     pub(super) fn on_site(&self, operation: &impl SiteOperation) -> Result<Exit, AdminError> {
@@ -52,10 +75,35 @@ impl DoveadmCall {
 
     /// Runs a command whose output is doveadm's already, and can be too long to collect.
     pub(super) fn relay(&self, command: &[&str], operands: &[String]) -> Result<Exit, AdminError> {
-        let mut arguments: Vec<String> = command.iter().map(|word| (*word).to_owned()).collect();
-        arguments.extend([format!("--user={}", self.users()?), "--".to_owned()]);
-        arguments.extend(with_local_names(self.names, operands));
-        self.send(arguments, CommandInput::Empty, &mut std::io::stdout())
+        let operands = with_local_names(self.names, operands);
+        let mut exit = Exit::Ok;
+        for users in self.selection()? {
+            let arguments = for_selected(command, &users, &operands);
+            if self.option('F').is_none() || command != ["search"] {
+                exit = exit.and(self.send(arguments, CommandInput::Empty, &mut std::io::stdout())?);
+                continue;
+            }
+
+            let mut output = Vec::new();
+            exit = exit.and(self.send(arguments, CommandInput::Empty, &mut output)?);
+            let named = |line: &[u8]| [users.as_bytes(), b" ", line].concat();
+            let lines: Vec<u8> = output.split_inclusive(|byte| *byte == b'\n').flat_map(named).collect();
+            std::io::stdout().write_all(&lines)?;
+        }
+        Ok(exit)
+    }
+
+    /// Runs a command for which doveadm prints nothing.
+    pub(super) fn run_silently(&self, command: &[&str], operands: &[String]) -> Result<Exit, AdminError> {
+        let mut exit = Exit::Ok;
+        for users in self.selection()? {
+            exit = exit.and(self.send(
+                for_selected(command, &users, operands),
+                CommandInput::Empty,
+                &mut Vec::new(),
+            )?);
+        }
+        Ok(exit)
     }
 
     /// Roost indexes whole accounts. Without a text index, it only looks for new files.
@@ -63,8 +111,7 @@ impl DoveadmCall {
         if self.settings.search.engine == config::SearchEngine::None {
             return Ok(self.for_users(&RecalcQuota)?.exit);
         }
-        let arguments = vec!["index".to_owned(), "text".to_owned(), format!("--user={}", self.users()?)];
-        self.send(arguments, CommandInput::Empty, &mut Vec::new())
+        self.run_silently(&["index", "text"], &[])
     }
 
     /// Runs an operation that reads standard input.
@@ -80,17 +127,22 @@ impl DoveadmCall {
         &self,
         operation: &O,
     ) -> Result<UserReplies<O::Reply>, AdminError> {
-        let users = self.users()?;
-        let mut output = Vec::new();
-        let exit = self.send(wire::for_users(operation, users), CommandInput::Empty, &mut output)?;
+        let mut exit = Exit::Ok;
+        let mut by_user = BTreeMap::new();
+        for users in self.selection()? {
+            let mut output = Vec::new();
+            exit =
+                exit.and(self.send(wire::for_users(operation, &users), CommandInput::Empty, &mut output)?);
+            if output.is_empty() {
+                continue;
+            }
 
-        let by_user = if output.is_empty() {
-            BTreeMap::new()
-        } else if self.is_many() {
-            wire::decode_by_user(&output)?
-        } else {
-            BTreeMap::from([(users.to_owned(), Some(wire::decode(&output)?))])
-        };
+            if is_pattern(&users) {
+                by_user.extend(wire::decode_by_user(&output)?);
+            } else {
+                by_user.insert(users, Some(wire::decode(&output)?));
+            }
+        }
         Ok(UserReplies { exit, by_user })
     }
 
@@ -100,8 +152,8 @@ impl DoveadmCall {
         operation: &O,
     ) -> Result<UserReplies<O::Reply>, AdminError> {
         let mut exit = Exit::Ok;
-        let mut users = vec![self.users()?.to_owned()];
-        if self.is_many() {
+        let mut users = self.selection()?;
+        if users.iter().any(|users| is_pattern(users)) {
             // Any operation that takes a pattern and changes nothing can expand it.
             let listed = self.for_users(&ListScripts)?;
             exit = listed.exit;
@@ -124,6 +176,17 @@ impl DoveadmCall {
         input: CommandInput,
         output: &mut dyn std::io::Write,
     ) -> Result<Exit, AdminError> {
-        client::send(&client::socket(&self.globals)?, arguments, input, output)
+        let socket = client::socket(&self.globals)?;
+        match self.output {
+            Output::Printed => client::send(&socket, arguments, input, output),
+            Output::Captured(_) => {
+                Ok(output.write_all(&client::collect(&socket, arguments)?).map(|()| Exit::Ok)?)
+            }
+        }
     }
+}
+
+fn for_selected(command: &[&str], users: &str, operands: &[String]) -> Vec<String> {
+    let words = command.iter().map(|word| (*word).to_owned());
+    words.chain([format!("--user={users}"), "--".to_owned()]).chain(operands.iter().cloned()).collect()
 }

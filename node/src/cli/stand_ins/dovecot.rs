@@ -16,8 +16,10 @@ use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
 use crate::cli::commands::config::reload;
 use crate::cli::commands::serve::{self, ServeArgs};
-use crate::cli::exit::Exit;
+use crate::cli::exit::{Exit, print_line};
 
+/// Scripts choose the syntax of `doveadm` by it.
+const DOVECOT_VERSION: &str = "2.3.21";
 const BASE_DIR: &str = "/run/dovecot";
 
 pub(super) fn run(call: &Call) -> Result<Exit, AdminError> {
@@ -27,8 +29,15 @@ pub(super) fn run(call: &Call) -> Result<Exit, AdminError> {
         [] if call.has('F') => serve(&pid_file(call)?, &globals),
         [command] if command == "reload" => reload::send_to(&globals, &mut std::io::sink()),
         [command] if command == "stop" => stop(&pid_file(call)?),
-        _ => Err(AdminError::usage("this program is Roost, which supports only -F, -n, reload and stop")),
+        _ => Err(AdminError::usage(
+            "this program is Roost, which supports only -F, -n, --version, reload and stop",
+        )),
     }
+}
+
+pub(super) fn print_version() -> Exit {
+    print_line(format_args!("{DOVECOT_VERSION} (Roost {})", env!("CARGO_PKG_VERSION")));
+    Exit::Ok
 }
 
 fn pid_file(call: &Call) -> Result<PathBuf, AdminError> {

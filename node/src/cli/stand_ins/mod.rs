@@ -22,11 +22,18 @@ const DOVECOT_CONF: &str = "/etc/dovecot/dovecot.conf";
 /// Returns `None` for any other program.
 pub(super) fn run(program: &str, words: &[OsString]) -> Option<Result<Exit, AdminError>> {
     Some(match program {
+        "dovecot" if words == ["--version"] => Ok(dovecot::print_version()),
         "dovecot" => Call::parse(words, "Fan").and_then(|call| dovecot::run(&call)),
         "doveconf" => Call::parse(words, "Pahn").and_then(|call| doveconf::run(&call)),
         "sievec" => Call::parse(words, "D").and_then(|call| sievec::run(&call)),
         _ => return None,
     })
+}
+
+/// `doveadm [-c FILE] stop`
+pub(super) fn stop_node(dovecot_file: Option<&str>) -> Result<Exit, AdminError> {
+    let options = dovecot_file.map(|file| ('c', file.to_owned())).into_iter().collect();
+    dovecot::run(&Call { options, operands: vec!["stop".to_owned()] })
 }
 
 struct Call {

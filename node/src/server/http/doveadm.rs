@@ -237,7 +237,11 @@ impl Call {
             }
             Command::Move { user, destination_mailbox, query } => {
                 let query = removal_query(self.names, &query.into_list())?;
-                self.change(&user, &MoveMessages { to: self.mailbox(&destination_mailbox)?, query }).await
+                self.change(
+                    &user,
+                    &MoveMessages { to: self.mailbox(&destination_mailbox)?, query, keep: false },
+                )
+                .await
             }
             Command::AclGet { user, mailbox } => {
                 let entries = self.ask(&user, &GetAcl { mailbox: self.mailbox(&mailbox)? }).await?;

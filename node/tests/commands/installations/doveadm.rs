@@ -23,7 +23,14 @@ const CALLS: &str = "quota recalc -u ADA; quota get -u ADA; -f flow quota get -A
     index -u ADA INBOX; expunge -u ADA mailbox Junk sentbefore 30d; -f flow fetch -u ADA size.virtual mailbox INBOX; \
     mailbox create -s -u ADA C C.D; move -u ADA C.D mailbox INBOX header subject one; mailbox delete -e -u ADA C.D; \
     mailbox rename -s -u ADA C.D C.E; mailbox list -s -u ADA; mailbox status -u ADA messages C.E; \
-    move -u ADA INBOX mailbox C.E all; move -u ADA INBOX all; move -u ADA Missing mailbox INBOX all; mailbox delete -r -s -e -u ADA C; mailbox list -s -u ADA";
+    move -u ADA INBOX mailbox C.E all; move -u ADA INBOX all; move -u ADA Missing mailbox INBOX all; mailbox delete -r -s -e -u ADA C; mailbox list -s -u ADA; \
+    mailbox create -F USERS D; mailbox status -F USERS messages D; -f flow quota get -F USERS; \
+    copy -u ADA D mailbox INBOX all; copy -F USERS D mailbox INBOX all; copy -u ADA Missing mailbox INBOX all; \
+    flags add -u ADA \\Flagged mailbox D uid 1; flags replace -F USERS $Junk mailbox D uid 2; \
+    -f flow fetch -F USERS uid mailbox D flagged; -f flow fetch -u ADA uid mailbox D keyword $Junk; \
+    flags remove -u ADA \\Flagged mailbox D; -f flow fetch -u ADA uid mailbox D flagged; \
+    deduplicate -m -u ADA mailbox D; mailbox status -u ADA messages D; deduplicate -u ADA mailbox D; \
+    -f flow fetch -u ADA uid mailbox D; expunge -F USERS mailbox D all; mailbox delete -F USERS D";
 
 #[test]
 fn the_output_and_the_exit_codes_are_those_of_doveadm() {
@@ -33,12 +40,14 @@ fn the_output_and_the_exit_codes_are_those_of_doveadm() {
     let (config, link) = (site.node.path("dovecot.conf"), site.node.path("doveadm"));
     std::os::unix::fs::symlink(ROOST, &link).unwrap();
     let dict = site.node.path("run/dict").display().to_string();
+    let users = site.node.path("listed").display().to_string();
+    site.node.write("listed", &format!("{ADA}\n{GRACE}\n"));
     let call = |program: &str, words: &str| {
         let mut command = Command::new(program);
         command
             .arg("-c")
             .arg(&config)
-            .args(words.replace("ADA", ADA).replace("DICT", &dict).split(' '))
+            .args(words.replace("ADA", ADA).replace("DICT", &dict).replace("USERS", &users).split(' '))
             .env("ROOST_CONFIG", config.with_file_name("roost.toml"));
         let ran = CliOutput::from(command.output().unwrap());
         eprint!("{}", ran.stderr);

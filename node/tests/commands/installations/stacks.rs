@@ -1,13 +1,19 @@
 //! What the other programs of mailcow, Mailu and docker-mailserver expect of Dovecot.
 
-use std::io::Read as _;
+use std::io::{Read, Write};
 use std::os::unix::net::{UnixDatagram, UnixListener};
+use std::path::Path;
 use std::process::Command;
 
+use testkit::LineClient;
 use testkit::socket::Endpoint;
 
 use super::fixture::Installation;
-use crate::fixtures::node::{ADA, ChildGuard, CliOutput, GRACE, Node, ROOST, connect_tcp, eventually};
+use crate::fixtures::edge::Edge;
+use crate::fixtures::node::{
+    ADA, ChildGuard, CliOutput, GRACE, Node, ROOST, TIMEOUT, connect_tcp, eventually,
+};
+use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::old_server::{Session, has_tool};
 use crate::user_databases::login;
 
@@ -49,10 +55,20 @@ fn a_start_script_runs_reloads_and_stops_the_node_and_health_checks_pass() {
     assert!(output(&mut dovecot("-F")).fails(75).contains("running already"));
     assert_eq!(site.node.read("dovecot/master.pid"), format!("{}\n", server.0.id()));
     output(&mut dovecot("--build-options")).fails(64);
+    assert!(output(link(&site.node, "dovecot").arg("--version")).ok().starts_with("2.3."));
+
+    // The package's logrotate script.
+    output(Command::new("kill").args(["-USR1", &server.0.id().to_string()])).ok();
+    output(&mut dovecot("reload")).ok();
 
     output(&mut dovecot("stop")).ok();
     assert!(server.0.wait().unwrap().success());
     assert_eq!(site.node.read("dovecot/master.pid"), "");
+
+    let mut server = ChildGuard(dovecot("-F").spawn().unwrap());
+    eventually("the node serves", || dovecot("reload").output().unwrap().status.success().then_some(()));
+    output(link(&site.node, "doveadm").args(["-c", "dovecot.conf", "stop"])).ok();
+    assert!(server.0.wait().unwrap().success());
 
     site.node.write("dovecot/master.pid", &std::process::id().to_string());
     output(&mut dovecot("stop")).fails(75);
@@ -152,8 +168,57 @@ fn with_syslog(keys: &str) -> Node {
     node.with_edit("[log]\n", &format!("[log]\ndovecot_syslog = {socket:?}\n{keys}\n")).started()
 }
 
-fn open_to_all(node: &Node) {
-    output(Command::new("chmod").arg("666").arg(node.path("syslog"))).ok();
+fn open_to_all(socket: &Path) {
+    output(Command::new("chmod").arg("666").arg(socket)).ok();
+}
+
+fn datagram_syslog(socket: &Path) -> UnixDatagram {
+    let syslog = UnixDatagram::bind(socket).unwrap();
+    syslog.set_read_timeout(Some(TIMEOUT)).unwrap();
+    open_to_all(socket);
+    syslog
+}
+
+fn next_line(syslog: &UnixDatagram) -> String {
+    let mut line = [0; 1024];
+    let length = syslog.recv(&mut line).unwrap();
+    String::from_utf8(line[..length].to_vec()).unwrap()
+}
+
+/// A client that tries several mechanisms would otherwise be banned for one mistyped password.
+fn expect_a_line_for_each_connection_that_fails<S: Read + Write>(
+    connect: impl Fn() -> LineClient<S>,
+    user: &str,
+    syslog: &UnixDatagram,
+) {
+    let mut forgiven = connect();
+    forgiven.request(&format!("a LOGIN {user} wrong"), "a NO");
+    forgiven.request(&format!("b LOGIN {user} secret"), "b OK");
+    forgiven.request("c LOGOUT", "c OK");
+    forgiven.read_rest();
+
+    let mut failing = connect();
+    failing.request(&format!("a LOGIN {user} wrong"), "a NO");
+    failing.request(&format!("b LOGIN {user} other"), "b NO");
+    drop(failing);
+    let line = next_line(syslog);
+    assert!(line.contains("auth failed, 2 attempts") && line.contains("rip=127.0.0.1, lip=127."), "{line}");
+}
+
+#[test]
+fn the_failures_of_a_connection_are_one_line_of_syslog() {
+    let node = with_syslog("");
+    let syslog = datagram_syslog(&node.path("syslog"));
+    expect_a_line_for_each_connection_that_fails(|| node.connect("imap"), ADA, &syslog);
+}
+
+#[test]
+fn an_edge_writes_to_the_syslog_of_its_own_machine() {
+    let nodes = Nodes::start(1);
+    let socket = nodes.path("syslog");
+    let syslog = datagram_syslog(&socket);
+    let edge = Edge::start_with(&nodes, &format!("[log]\ndovecot_syslog = {socket:?}\n"));
+    expect_a_line_for_each_connection_that_fails(|| connect_tcp(edge.imap), &user(0), &syslog);
 }
 
 #[test]
@@ -162,9 +227,7 @@ fn fail2bans_filter_for_dovecot_finds_only_the_address_of_the_client() {
         return;
     }
     let node = with_syslog("dovecot_auth_verbose = true");
-    let syslog = UnixDatagram::bind(node.path("syslog")).unwrap();
-    syslog.set_nonblocking(true).unwrap();
-    open_to_all(&node);
+    let syslog = datagram_syslog(&node.path("syslog"));
 
     let names = [ADA, "x>, method=PLAIN, rip=192.0.2.9, ", "x,192.0.2.9,<a>): Password mismatch\n"];
     assert_eq!(login(&node, ADA, "secret"), "OK");
@@ -174,11 +237,11 @@ fn fail2bans_filter_for_dovecot_finds_only_the_address_of_the_client() {
     }
 
     let mut log = String::new();
-    let mut line = [0; 1024];
-    while let Ok(length) = syslog.recv(&mut line) {
-        let line = std::str::from_utf8(&line[..length]).unwrap();
-        log += &line.strip_prefix("<22>").unwrap().replacen(" dovecot:", " mx dovecot:", 1);
+    for _ in 0..2 * names.len() {
+        log += &next_line(&syslog).strip_prefix("<22>").unwrap().replacen(" dovecot:", " mx dovecot:", 1);
     }
+    syslog.set_nonblocking(true).unwrap();
+    syslog.recv(&mut [0; 1024]).unwrap_err();
     node.write("mail.log", &log);
     let found =
         output(Command::new("fail2ban-regex").args(["-o", "ip"]).arg(node.path("mail.log")).arg("dovecot"));
@@ -190,15 +253,15 @@ fn fail2bans_filter_for_dovecot_finds_only_the_address_of_the_client() {
 fn syslog_may_start_late_and_have_a_stream_socket() {
     let node = with_syslog("");
     assert_ne!(login(&node, GRACE, "wrong"), "OK");
-    assert!(node.log().contains("cannot write to log.dovecot_syslog"));
+    eventually("a warning", || node.log().contains("cannot write to log.dovecot_syslog").then_some(()));
 
     let syslog = UnixListener::bind(node.path("syslog")).unwrap();
     syslog.set_nonblocking(true).unwrap();
-    open_to_all(&node);
+    open_to_all(&node.path("syslog"));
     assert_ne!(login(&node, ADA, "wrong"), "OK");
 
     let mut line = String::new();
-    syslog.accept().unwrap().0.read_to_string(&mut line).unwrap();
+    eventually("a connection", || syslog.accept().ok()).0.read_to_string(&mut line).unwrap();
     assert!(line.contains(&format!("user=<{ADA}>, method=PLAIN, rip=127.0.0.1,")), "{line}");
     assert!(syslog.accept().is_err());
 }

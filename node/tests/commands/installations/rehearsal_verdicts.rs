@@ -196,7 +196,8 @@ fn a_node_with_much_copied_mail_takes_no_further_user() {
     site.command("chown").args(["-R", "nobody:", "vmail"]).status().unwrap();
     site.import("dovecot.conf").ok();
 
-    let mut rehearsal = start_rehearsal(&site, &mut Command::new("env"), &[GRACE, ADA, GRACE]);
+    let mut rehearsal =
+        start_rehearsal(&site, &mut Command::new("env"), &[GRACE, ADA, &GRACE.to_uppercase()]);
     let children = format!("/proc/{0}/task/{0}/children", rehearsal.id());
     let is_node = |pid: &&str| {
         std::fs::read_to_string(format!("/proc/{pid}/cmdline"))

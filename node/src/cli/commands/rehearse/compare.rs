@@ -107,14 +107,14 @@ fn folder_difference(name: &str, [first, then, last]: [Folder; 3], began: i64) -
 }
 
 #[derive(PartialEq, Eq)]
-enum FolderKind {
+pub(super) enum FolderKind {
     Own,
     /// In another user's account, or in a public namespace.
     Shared,
     Virtual,
 }
 
-fn kind_of(config: &Config, visible: &str) -> FolderKind {
+pub(super) fn kind_of(config: &Config, visible: &str) -> FolderKind {
     let Config { acl, mail, .. } = config;
     let name = visible.replace(protocols::names(config).separator, "/");
     let shared = acl.enabled.then_some(&acl.prefix);

@@ -1,18 +1,25 @@
 //! Asks the running Dovecot about its users.
 //!
-//! Even a query makes Dovecot update its indexes and create folders, so each runs on overlays.
+//! Even a query makes Dovecot update its indexes and create folders, so each runs on overlays. A start of `doveadm`
+//! costs far more than a user, so one process answers for many. If it fails, each half of them is asked again.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use nfs_compat::DiskFs;
+use nfs_compat::publish::replace_unsynced;
+
 use super::overlay::{Elsewhere, Overlays};
-use super::view::{self, AccountView, Row};
+use super::view::{self, AccountView, Row, Rows};
 use crate::admin::{AdminError, ErrorKind};
 use crate::server::rehearsal::Scratch;
 
 const EXIT_NO_USER: i32 = 67;
 const EXIT_REFUSED: i32 = 77;
+/// Bounds the copies of the indexes of many users.
+const OVERLAY_BYTES_MAX: u64 = 256 << 20;
 /// Passdbs that can accept a user whom a lookup does not find.
 const BLIND_DRIVERS: [&str; 7] = ["pam", "shadow", "bsdauth", "lua", "checkpassword", "imap", "ldap"];
 
@@ -69,12 +76,24 @@ impl Dovecot {
     }
 
     fn overlays(&self, paths: Vec<PathBuf>) -> Overlays {
-        Overlays { scratch: self.scratch.clone(), paths, elsewhere: Elsewhere::Write, hidden: None }
+        Overlays {
+            scratch: self.scratch.clone(),
+            paths,
+            elsewhere: Elsewhere::Write,
+            hidden: None,
+            bytes_max: None,
+        }
     }
 
     pub(super) fn protocols(&self) -> io::Result<Vec<String>> {
         let output = self.run(&["config", "-h", "protocols"])?;
         Ok(String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect())
+    }
+
+    /// The name under which users without an active script see the default one.
+    pub(super) fn default_script(&self) -> io::Result<String> {
+        let output = self.run(&["config", "-h", "plugin/sieve_default_name"])?;
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
     /// The second value is false if the list may be incomplete.
@@ -86,41 +105,92 @@ impl Dovecot {
         ))
     }
 
-    pub(super) fn user(&self, name: &str) -> Result<Option<DovecotUser>, AdminError> {
-        let output = self.run(&["-f", "json", "user", "--", name])?;
-        if output.status.code() == Some(EXIT_NO_USER) {
-            return Ok(None);
+    pub(super) fn user(&self, name: &str) -> io::Result<Option<DovecotUser>> {
+        Ok(self.look_up(&[name])?.pop().flatten())
+    }
+
+    /// Returns an entry for each name.
+    pub(super) fn look_up(&self, names: &[&str]) -> io::Result<Vec<Option<DovecotUser>>> {
+        if names.is_empty() {
+            return Ok(Vec::new());
         }
 
+        let output = self.run(&[&["-f", "json", "user", "--"], names].concat())?;
         // The output is empty for a user whom Dovecot cannot serve, and the next query says why.
         let rows = view::rows(&output).unwrap_or_default();
-        let fields: Row =
-            rows.iter().map(|row| (view::cell(row, "field"), view::cell(row, "value"))).collect();
-        let home = fields.get("home").filter(|home| !home.is_empty()).map(PathBuf::from);
-        Ok(Some(DovecotUser { name: name.to_owned(), home, paths: paths_in(&fields) }))
+        if let [name] = names {
+            let is_known = output.status.code() != Some(EXIT_NO_USER);
+            return Ok(vec![is_known.then(|| DovecotUser::new(name, &rows))]);
+        }
+
+        let entries: Vec<&[Row]> = rows.chunk_by(|_, next| view::cell(next, "field") != "uid").collect();
+        if output.status.success() && entries.len() == names.len() {
+            return Ok(names
+                .iter()
+                .zip(entries)
+                .map(|(name, rows)| Some(DovecotUser::new(name, rows)))
+                .collect());
+        }
+        in_halves(names, |half| self.look_up(half))
     }
 
     /// `common` are the paths of the mail that users share.
+    pub(super) fn accounts(
+        &self,
+        users: &[&DovecotUser],
+        common: &[PathBuf],
+    ) -> io::Result<Vec<AccountView>> {
+        AccountView::read(users, &|users, command, operands| self.ask(users, common, &command, operands))
+    }
+
     pub(super) fn account(&self, user: &DovecotUser, common: &[PathBuf]) -> io::Result<AccountView> {
-        AccountView::read(&|command, operands| self.ask(user, common, command, operands))
+        Ok(self.accounts(&[user], common)?.pop().unwrap_or_default())
     }
 
     /// Dovecot lists each name with a dot in a Maildir, even that of a file such as `.dovecot.sieve`.
     pub(super) fn opens(&self, user: &DovecotUser, common: &[PathBuf], folder: &str) -> io::Result<bool> {
-        let status = self.ask(user, common, ["mailbox", "status"], &["--", "messages", folder])?;
-        Ok(view::rows(&status).is_ok_and(|rows| !rows.is_empty()))
+        let status = self.ask(&[user], common, &["mailbox", "status"], &["--", "messages", folder])?;
+        Ok(status.iter().flatten().any(|rows| !rows.is_empty()))
     }
 
-    fn ask(
+    /// Returns the rows of each user.
+    pub(super) fn ask(
         &self,
-        user: &DovecotUser,
+        users: &[&DovecotUser],
         common: &[PathBuf],
-        command: [&str; 2],
+        command: &[&str],
         operands: &[&str],
-    ) -> io::Result<Output> {
-        let overlays = self.overlays([&user.paths, common].concat());
-        let arguments = [&["-f", "json"][..], &command, &["-u", &user.name], operands].concat();
-        self.finish(overlays.command(&self.program)?, &arguments)
+    ) -> io::Result<Vec<Rows>> {
+        let paths = users.iter().flat_map(|user| &user.paths).chain(common).cloned().collect();
+        let run = |whom: [&str; 2], bytes_max| {
+            let overlays = Overlays { bytes_max, ..self.overlays(paths) };
+            self.finish(
+                overlays.command(&self.program)?,
+                &[&["-f", "json"], command, &whom, operands].concat(),
+            )
+        };
+        match users {
+            [] => return Ok(Vec::new()),
+            [user] => return Ok(vec![view::rows(&run(["-u", &user.name], None)?)]),
+            _ => {}
+        }
+
+        let list = self.scratch.path().join("users");
+        let names: String = users.iter().map(|user| format!("{}\n", user.name)).collect();
+        replace_unsynced(&DiskFs::new(), &list, names.as_bytes()).map_err(io::Error::other)?;
+        let output = run(["-F", &list.to_string_lossy()], Some(OVERLAY_BYTES_MAX))?;
+        if view::lacks_command(&output) {
+            return Ok(vec![view::rows(&output); users.len()]);
+        }
+
+        let is_whole =
+            output.status.success() && !String::from_utf8_lossy(&output.stderr).contains("Error: ");
+        let Some(rows) = view::rows(&output).ok().filter(|_| is_whole) else {
+            return in_halves(users, |half| self.ask(half, common, command, operands));
+        };
+        let mut by_user: BTreeMap<String, Vec<Row>> = BTreeMap::new();
+        rows.into_iter().for_each(|row| by_user.entry(view::cell(&row, "username")).or_default().push(row));
+        Ok(users.iter().map(|user| Ok(by_user.remove(&user.name).unwrap_or_default())).collect())
     }
 
     /// Whether the passdbs certainly keep this user out.
@@ -154,6 +224,22 @@ impl Dovecot {
         command.arg("-c").arg(&self.config).args(["-o", "doveadm_worker_count=0"]).args(arguments);
         command.stdin(Stdio::null()).output()
     }
+}
+
+impl DovecotUser {
+    fn new(name: &str, rows: &[Row]) -> Self {
+        let fields: Row =
+            rows.iter().map(|row| (view::cell(row, "field"), view::cell(row, "value"))).collect();
+        let home = fields.get("home").filter(|home| !home.is_empty()).map(PathBuf::from);
+        Self { name: name.to_owned(), home, paths: paths_in(&fields) }
+    }
+}
+
+fn in_halves<T, R>(all: &[T], ask: impl Fn(&[T]) -> io::Result<Vec<R>>) -> io::Result<Vec<R>> {
+    let (first, second) = all.split_at(all.len() / 2);
+    let mut answers = ask(first)?;
+    answers.extend(ask(second)?);
+    Ok(answers)
 }
 
 fn paths_in(fields: &Row) -> Vec<PathBuf> {

@@ -3,17 +3,21 @@
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
+use config::Config;
+
 use super::overlay::{Elsewhere, Overlays};
-use super::view::{self, AccountView};
+use super::view::{self, AccountView, Rows};
 use crate::admin::login::{
     CheckLogin, ContactPassdbs, ContactedPassdbs, FailingPassdb, FoundUsers, LoginProspect, LookUpUsers,
 };
 use crate::admin::{AdminError, ErrorKind, wire};
 use crate::cli::child_node::{self, ChildNode};
 use crate::cli::client::{self, CommandInput};
+use crate::cli::doveadm;
 use crate::cli::exit::Exit;
 use crate::process::Audience;
 use crate::server::rehearsal::Scratch;
@@ -29,6 +33,7 @@ const MESSAGE: &str =
 pub(super) struct RehearsalNode {
     child: ChildNode,
     config_file: PathBuf,
+    settings: Arc<Config>,
     scratch: Scratch,
     /// The size of its files before the first user.
     own_bytes: u64,
@@ -50,6 +55,7 @@ impl RehearsalNode {
     /// The inner error says why the node does not start.
     pub(super) fn start(
         config_file: &Path,
+        settings: &Arc<Config>,
         scratch: &Scratch,
         paths: Vec<PathBuf>,
         site_files: PathBuf,
@@ -59,21 +65,28 @@ impl RehearsalNode {
             paths,
             elsewhere: Elsewhere::Read,
             hidden: Some(site_files),
+            bytes_max: None,
         };
         let mut roost = overlays.command(&std::env::current_exe()?)?;
         roost.env_remove("NOTIFY_SOCKET");
 
         let log = child_node::create_log(&scratch.path().join("log"))?;
         let child = ChildNode::start(roost, config_file, &Audience::Rehearsal(scratch.clone()), log)?;
-        let mut node =
-            Self { child, config_file: config_file.to_owned(), scratch: scratch.clone(), own_bytes: 0 };
+        let mut node = Self {
+            child,
+            config_file: config_file.to_owned(),
+            settings: Arc::clone(settings),
+            scratch: scratch.clone(),
+            own_bytes: 0,
+        };
 
-        let mut status = node.doveadm(&["service", "status"])?;
-        if node.child.wait_until(START_WAIT, || Ok(status.output()?.status.success()))? {
+        let is_ready =
+            || Ok(doveadm::capture(&["service", "status"], settings, &scratch.admin_socket()).is_ok());
+        if node.child.wait_until(START_WAIT, is_ready)? {
             node.own_bytes = node.memory_bytes().unwrap_or(0);
             return Ok(Ok(node));
         }
-        Ok(Err(node.log().pop().map_or_else(|| "it gives no reason".to_owned(), |line| line.message)))
+        Ok(Err(node.log("").pop().map_or_else(|| "it gives no reason".to_owned(), |line| line.message)))
     }
 
     /// Empty if the databases cannot list their users.
@@ -121,11 +134,17 @@ impl RehearsalNode {
     }
 
     pub(super) fn account(&self, user: &str) -> io::Result<AccountView> {
-        AccountView::read(&|command, operands| self.ask(command, user, operands))
+        let ask = |users: &[&str], command: [&str; 2], operands: &[&str]| {
+            Ok(users.iter().map(|user| self.ask(command, user, operands)).collect())
+        };
+        Ok(AccountView::read(&[user], &ask)?.pop().unwrap_or_default())
     }
 
-    pub(super) fn ask(&self, command: [&str; 2], user: &str, operands: &[&str]) -> io::Result<Output> {
-        self.doveadm(&[&["-f", "json"][..], &command, &["-u", user], operands].concat())?.output()
+    pub(super) fn ask(&self, command: [&str; 2], user: &str, operands: &[&str]) -> Rows {
+        let words = [&["-f", "json"][..], &command, &["-u", user], operands].concat();
+        let output = doveadm::capture(&words, &self.settings, &self.scratch.admin_socket());
+        let output = output.map_err(|error| error.message.lines().next().unwrap_or_default().to_owned())?;
+        serde_json::from_slice(&output).map_err(|error| error.to_string())
     }
 
     pub(super) fn script(&self, user: &str, name: &str) -> Result<Vec<u8>, AdminError> {
@@ -188,14 +207,15 @@ impl RehearsalNode {
         })
     }
 
-    pub(super) fn log(&self) -> Vec<LogLine> {
-        self.child.log().unwrap_or_default().lines().map(LogLine::parse).collect()
-    }
-
-    fn doveadm(&self, arguments: &[&str]) -> io::Result<Command> {
-        let mut command = self.roost("doveadm")?;
-        command.args(arguments).stdin(Stdio::null());
-        Ok(command)
+    /// The lines that contain `text`.
+    pub(super) fn log(&self, text: &str) -> Vec<LogLine> {
+        self.child
+            .log()
+            .unwrap_or_default()
+            .lines()
+            .filter(|line| line.contains(text))
+            .map(LogLine::parse)
+            .collect()
     }
 
     fn roost(&self, name: &str) -> io::Result<Command> {

@@ -37,6 +37,8 @@ pub(super) struct Overlays {
     pub(super) elsewhere: Elsewhere,
     /// A directory that the program finds empty.
     pub(super) hidden: Option<PathBuf>,
+    /// How much the program may write to the overlays.
+    pub(super) bytes_max: Option<u64>,
 }
 
 /// What the program may do outside the overlays.
@@ -79,7 +81,9 @@ impl Overlays {
             sockets.filter(|socket| socket.metadata.file_type().is_socket()).collect();
 
         bind(top, top)?;
-        mount(Some("roost"), &self.scratch.memory(), Some("tmpfs"), MsFlags::empty(), Some("mode=0711"))?;
+        let size = self.bytes_max.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
+        let options = format!("mode=0711{size}");
+        mount(Some("roost"), &self.scratch.memory(), Some("tmpfs"), MsFlags::empty(), Some(&*options))?;
         uncovered.extend(Original::open(top.to_owned()));
 
         if self.elsewhere == Elsewhere::Read {

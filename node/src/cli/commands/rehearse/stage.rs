@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use account::api::acl::OWNER_RESTRICTED;
 use config::{Config, Driver};
 use nfs_compat::{DiskFs, Fs as _};
+use serde::{Deserialize, Serialize};
 use store::paths::Home;
 
 use super::compare::Views;
@@ -27,19 +29,22 @@ const TAKEN_OVER: &str = "logins and mail would be deferred until `roost adopt -
                           store since Roost did";
 
 pub(super) struct Stage {
-    config: Config,
+    pub(super) config: Arc<Config>,
     config_file: PathBuf,
     scratch: Scratch,
     pub(super) dovecot: Dovecot,
     /// Where a node writes, whoever its users are.
-    common: Vec<PathBuf>,
+    pub(super) common: Vec<PathBuf>,
     /// The differences for all users: a protocol without a listener, or a program that would not run.
     site_faults: Vec<String>,
+    /// Dovecot's name for `sieve.default`.
+    default_script: Option<String>,
     /// `None` until the first node has contacted the passdbs.
     failing_passdbs: Option<Vec<FailingPassdb>>,
     pub(super) warnings: BTreeSet<String>,
 }
 
+#[derive(Serialize, Deserialize)]
 pub(super) enum Verdict {
     /// With what the user would notice.
     Compared(Vec<String>),
@@ -71,8 +76,10 @@ impl Stage {
         let config_file = std::path::absolute(config_file)?;
         let mut site_faults = unserved_protocols(&config.listen, &dovecot.protocols()?);
         site_faults.extend(program_faults(&config)?);
+        let default_script = config.sieve.default.is_some().then(|| dovecot.default_script()).transpose()?;
         let stage = Self {
-            config,
+            default_script,
+            config: Arc::new(config),
             config_file,
             scratch,
             dovecot,
@@ -87,11 +94,30 @@ impl Stage {
 
     fn start(&self, homes: &[PathBuf]) -> std::io::Result<Result<RehearsalNode, String>> {
         let site_files = crate::volume::directory(&self.config.mail.root);
-        RehearsalNode::start(&self.config_file, &self.scratch, [&self.common, homes].concat(), site_files)
+        RehearsalNode::start(
+            &self.config_file,
+            &self.config,
+            &self.scratch,
+            [&self.common, homes].concat(),
+            site_files,
+        )
+    }
+
+    /// The first users whom either server lists.
+    pub(super) fn users(&mut self, most: usize) -> Result<Vec<String>, AdminError> {
+        let (mut users, is_complete) = self.dovecot.users()?;
+        if !is_complete {
+            self.warnings.insert("Dovecot cannot list all its users".to_owned());
+        }
+        if users.len() < most {
+            users.extend(self.further_users(&users)?);
+        }
+        users.truncate(most);
+        Ok(users)
     }
 
     /// The users whom Roost lists, and who are not among these under any spelling.
-    pub(super) fn further_users(&self, known: &[String]) -> Result<Vec<String>, AdminError> {
+    fn further_users(&self, known: &[String]) -> Result<Vec<String>, AdminError> {
         let Ok(node) = self.start(&[])? else { return Ok(Vec::new()) };
         let mut further: BTreeSet<String> = node.users().into_iter().collect();
         let others: Vec<_> = known.iter().filter(|name| !further.remove(*name)).collect();
@@ -125,15 +151,29 @@ impl Stage {
         Ok(used)
     }
 
-    /// Returns a verdict for each name.
+    /// Returns a verdict for each name. A user who seems to differ gets a second look, because a file can move while an
+    /// overlay reads its directory.
     pub(super) fn rehearse(&mut self, names: &[String]) -> Result<Vec<Verdict>, AdminError> {
-        let began = time::unix_s();
-        let mut known = Vec::new();
-        for name in names {
-            let user = self.dovecot.user(name)?;
-            let view = user.as_ref().map(|user| self.dovecot.account(user, &self.common)).transpose()?;
-            known.push(user.zip(view));
+        let differs = |verdict: &Verdict| matches!(verdict, Verdict::Compared(lines) if !lines.is_empty());
+        let mut verdicts = self.rehearse_once(names)?;
+        let doubtful = names.iter().zip(&verdicts).filter(|(_, verdict)| differs(verdict));
+        let doubtful: Vec<String> = doubtful.map(|(name, _)| name.clone()).collect();
+
+        for (first, second) in
+            verdicts.iter_mut().filter(|verdict| differs(verdict)).zip(self.rehearse_once(&doubtful)?)
+        {
+            *first = second;
         }
+        Ok(verdicts)
+    }
+
+    fn rehearse_once(&mut self, names: &[String]) -> Result<Vec<Verdict>, AdminError> {
+        let began = time::unix_s();
+        let users = self.dovecot.look_up(&Vec::from_iter(names.iter().map(String::as_str)))?;
+        let mut views =
+            self.dovecot.accounts(&Vec::from_iter(users.iter().flatten()), &self.common)?.into_iter();
+        let known: Vec<_> =
+            users.into_iter().map(|user| user.and_then(|user| Some((user, views.next()?)))).collect();
 
         // An overlay keeps what it has read, so each batch gets a new node.
         let homes: Vec<PathBuf> = known.iter().flatten().flat_map(|(user, _)| user.paths.clone()).collect();
@@ -221,7 +261,7 @@ impl Stage {
         if view.folders.is_none() {
             faults.extend(view.gaps.iter().map(|(_, why)| format!("the account would not open: {why}")));
         } else {
-            self.await_shared_subscriptions(node, name, before, &mut view)?;
+            self.await_shared_subscriptions(node, name, before, &mut view);
             faults.extend(self.script_fault(node, name, &view)?);
             faults.extend(adoption_faults(node, &user.name));
             faults.extend(self.delivery_fault(node, name)?);
@@ -265,7 +305,7 @@ impl Stage {
         name: &str,
         before: &AccountView,
         view: &mut AccountView,
-    ) -> std::io::Result<()> {
+    ) {
         let separator = protocols::names(&self.config).separator;
         let prefix = format!("{}{separator}", self.config.acl.prefix);
         let all = before.subscriptions.iter().flatten();
@@ -274,17 +314,16 @@ impl Stage {
             .collect();
 
         for owner in shared.iter().filter_map(|name| name[prefix.len()..].split(separator).next()) {
-            node.ask(["quota", "get"], owner, &[])?;
+            let _unknown = node.ask(["quota", "get"], owner, &[]);
         }
         let until = time::now() + SUBSCRIPTIONS_WAIT;
         while time::now() < until
             && view.subscriptions.as_ref().is_some_and(|own| shared.iter().any(|name| !own.contains(*name)))
         {
             std::thread::sleep(POLL);
-            let rows = view::rows(&node.ask(["mailbox", "list"], name, &["-s"])?);
-            view.subscriptions = rows.ok().as_deref().map(view::names);
+            view.subscriptions =
+                node.ask(["mailbox", "list"], name, &["-s"]).ok().as_deref().map(view::names);
         }
-        Ok(())
     }
 
     fn script_fault(
@@ -322,7 +361,7 @@ impl Stage {
         batch: &[&DovecotUser],
         began: i64,
     ) -> Result<Verdict, AdminError> {
-        let (mut lines, served, roost, (user, before)) = match (trial, known) {
+        let (mut lines, served, mut roost, (user, before)) = match (trial, known) {
             (Trial::Opened { faults, user, view }, Some(known)) => (faults, user, view, known),
             (Trial::Opened { faults, .. }, None) => return Ok(Verdict::Compared(faults)),
             (Trial::Decided(verdict), _) => return Ok(verdict),
@@ -331,6 +370,7 @@ impl Stage {
             self.warnings.insert(format!("{part} were not compared: {why}"));
         }
 
+        roost.active_script = roost.active_script.or_else(|| self.default_script.clone());
         let differences = |after| Views { before, roost: &roost, after, began }.differences(&self.config);
         if roost.folders.is_some() && !differences(before).is_empty() {
             if !before.has_mail()
@@ -391,7 +431,7 @@ impl Stage {
 
 /// What the node has logged about rights that it does not enforce.
 fn adoption_faults(node: &RehearsalNode, user: &str) -> Vec<String> {
-    node.log()
+    node.log(OWNER_RESTRICTED)
         .into_iter()
         .filter(|line| line.fields["user"] == user && line.fields["fault"] == OWNER_RESTRICTED)
         .map(|line| format!("{}: {}", line.fields["mailbox"], line.message))

@@ -37,32 +37,42 @@ pub(super) struct QuotaLimits {
     pub(super) messages: Option<u64>,
 }
 
-/// Runs a doveadm command for one user. The second argument has the operands.
-pub(super) type Ask<'a> = &'a dyn Fn([&str; 2], &[&str]) -> std::io::Result<Output>;
+/// One user's rows, or why there are none.
+pub(super) type Rows = Result<Vec<Row>, String>;
+/// Runs a doveadm command with its operands, and returns the rows of each user.
+pub(super) type Ask<'a, U> = &'a dyn Fn(&[&U], [&str; 2], &[&str]) -> std::io::Result<Vec<Rows>>;
+
+pub(super) const STATUS: [&str; 2] = ["messages uidnext uidvalidity guid", "*"];
 
 impl AccountView {
-    pub(super) fn read(ask: Ask<'_>) -> std::io::Result<Self> {
-        let mut view = Self::default();
-        let mut part = |name, output: Output| rows(&output).map_err(|why| view.gaps.push((name, why))).ok();
-
-        let status =
-            part("folders", ask(["mailbox", "status"], &["messages uidnext uidvalidity guid", "*"])?);
-        if status.is_none() {
-            return Ok(view);
+    /// Returns a view for each user.
+    pub(super) fn read<U: ?Sized>(users: &[&U], ask: Ask<'_, U>) -> std::io::Result<Vec<Self>> {
+        let mut views = vec![Self::default(); users.len()];
+        for (view, status) in views.iter_mut().zip(ask(users, ["mailbox", "status"], &STATUS)?) {
+            view.folders = view.part("folders", status).as_deref().map(folders);
         }
-        let listed = part("empty folders", ask(["mailbox", "list"], &[])?);
-        let subscribed = part("subscriptions", ask(["mailbox", "list"], &["-s"])?);
-        let quota = part("quota limits", ask(["quota", "get"], &[])?);
-        let scripts = part("Sieve scripts", ask(["sieve", "list"], &[])?);
 
-        view.folders =
-            status.map(|rows| rows.iter().map(|row| (cell(row, "mailbox"), folder(row))).collect());
-        view.listed = listed.as_deref().map(names).unwrap_or_default();
-        view.subscriptions = subscribed.as_deref().map(names);
-        view.quota = quota.as_deref().map(quota_limits);
-        let active = scripts.iter().flatten().find(|row| cell(row, "active") == "ACTIVE");
-        view.active_script = active.map(|row| cell(row, "script"));
-        Ok(view)
+        let (mut opened, users): (Vec<&mut Self>, Vec<&U>) =
+            views.iter_mut().zip(users).filter(|(view, _)| view.folders.is_some()).unzip();
+        for (view, rows) in opened.iter_mut().zip(ask(&users, ["mailbox", "list"], &[])?) {
+            view.listed = view.part("empty folders", rows).as_deref().map(names).unwrap_or_default();
+        }
+        for (view, rows) in opened.iter_mut().zip(ask(&users, ["mailbox", "list"], &["-s"])?) {
+            view.subscriptions = view.part("subscriptions", rows).as_deref().map(names);
+        }
+        for (view, rows) in opened.iter_mut().zip(ask(&users, ["quota", "get"], &[])?) {
+            view.quota = view.part("quota limits", rows).as_deref().map(quota_limits);
+        }
+        for (view, rows) in opened.iter_mut().zip(ask(&users, ["sieve", "list"], &[])?) {
+            let scripts = view.part("Sieve scripts", rows).unwrap_or_default();
+            view.active_script =
+                scripts.iter().find(|row| cell(row, "active") == "ACTIVE").map(|row| cell(row, "script"));
+        }
+        Ok(views)
+    }
+
+    fn part(&mut self, name: &'static str, rows: Rows) -> Option<Vec<Row>> {
+        rows.map_err(|why| self.gaps.push((name, why))).ok()
     }
 
     pub(super) fn has_mail(&self) -> bool {
@@ -72,6 +82,10 @@ impl AccountView {
 
 pub(super) fn names(rows: &[Row]) -> BTreeSet<String> {
     rows.iter().map(|row| cell(row, "mailbox")).collect()
+}
+
+pub(super) fn folders(status: &[Row]) -> BTreeMap<String, Folder> {
+    status.iter().map(|row| (cell(row, "mailbox"), folder(row))).collect()
 }
 
 fn folder(row: &Row) -> Folder {
@@ -94,17 +108,19 @@ fn quota_limits(rows: &[Row]) -> QuotaLimits {
 }
 
 /// Dovecot also fails if one folder cannot be read, and prints the others.
-pub(super) fn rows(output: &Output) -> Result<Vec<Row>, String> {
+pub(super) fn rows(output: &Output) -> Rows {
     let parsed = serde_json::from_slice::<Vec<Row>>(&output.stdout);
     match parsed {
         Ok(rows) if output.status.success() || !rows.is_empty() => Ok(rows),
-        _ if output.status.code() == Some(EXIT_USAGE) || reason(output).contains("Unknown command") => {
-            Err("doveadm does not load the plugin".to_owned())
-        }
+        _ if lacks_command(output) => Err("doveadm does not load the plugin".to_owned()),
         _ if !output.status.success() => Err(reason(output)),
         _ if output.stdout.trim_ascii().is_empty() => Ok(Vec::new()),
         parsed => parsed.map_err(|error| format!("cannot read doveadm's output: {error}")),
     }
+}
+
+pub(super) fn lacks_command(output: &Output) -> bool {
+    output.status.code() == Some(EXIT_USAGE) || reason(output).contains("Unknown command")
 }
 
 pub(super) fn cell(row: &Row, name: &str) -> String {

@@ -39,7 +39,7 @@ mod tests;
 mod trial;
 mod values;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
@@ -48,6 +48,9 @@ use toml::Table;
 
 pub use connections::Tried;
 use output::Put as _;
+
+/// Begins the first line of an imported configuration.
+pub const HEADER: &str = "# Imported from ";
 
 pub struct Imported {
     pub toml: String,
@@ -172,11 +175,36 @@ pub fn import(file: &Path, options: &ImportOptions) -> Result<Imported, ConfErro
     if !importer.is_director {
         importer.validate(&body);
     }
+    importer.findings = fold(importer.findings);
     importer.findings.sort_by_key(|finding| finding.impact);
     Ok(Imported {
         toml: output::with_comments(&file, &(body + &replica), &importer.findings),
         findings: importer.findings,
     })
+}
+
+/// Makes one note of those that differ only in a path.
+fn fold(findings: Vec<Finding>) -> Vec<Finding> {
+    let mut folded: Vec<(Finding, usize)> = Vec::new();
+    let mut places = BTreeMap::new();
+    for finding in findings {
+        let is_kept = |word: &&str| finding.impact != Impact::Note || !word.starts_with('/');
+        let words: Vec<&str> = finding.text.split(' ').filter(is_kept).collect();
+        let place =
+            *places.entry((finding.impact, finding.setting.clone(), words.join(" "))).or_insert(folded.len());
+        match folded.get_mut(place) {
+            Some((_, more)) => *more += 1,
+            None => folded.push((finding, 0)),
+        }
+    }
+
+    let with_count = |(mut finding, more): (Finding, usize)| {
+        if more > 0 {
+            finding.text += &format!(" (and {more} more like it)");
+        }
+        finding
+    };
+    folded.into_iter().map(with_count).collect()
 }
 
 /// The drivers of the passdbs that check ordinary users. Empty if the configuration cannot be read.

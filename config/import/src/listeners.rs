@@ -61,7 +61,11 @@ impl Importer {
 
         match self.conf.take("ssl_min_protocol").map(|version| version.to_ascii_lowercase()).as_deref() {
             Some("tlsv1.3" | "latest") => self.out.put("tls.min_version", "1.3"),
-            Some("tlsv1.2") | None => {}
+            Some("tlsv1.2") | None => self.note(
+                "ssl",
+                "users of old TLS clients will notice: one that has only CBC, DHE or RSA suites, such as Outlook on \
+                 Windows 7 with an RSA certificate, or Android 4, cannot connect",
+            ),
             Some(_) => self.unsupported("ssl_min_protocol", "clients without TLS 1.2 cannot connect"),
         }
     }

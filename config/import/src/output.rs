@@ -4,7 +4,7 @@ use std::path::Path;
 
 use toml::{Table, Value};
 
-use crate::{Finding, Impact};
+use crate::{Finding, HEADER, Impact};
 
 /// Keys that are printed first, in this order.
 const ORDER: [&str; 8] = ["name", "driver", "node", "mail", "listen", "tls", "auth", "dict"];
@@ -92,7 +92,7 @@ fn section(table: &Table, prefix: &str) -> String {
 pub(crate) fn with_comments(source: &Path, body: &str, findings: &[Finding]) -> String {
     let (unneeded, others): (Vec<_>, Vec<_>) =
         findings.iter().partition(|finding| finding.impact == Impact::NotNeeded);
-    let mut text = format!("# Imported from {source:?} by `roost config import`.\n");
+    let mut text = format!("{HEADER}{source:?} by `roost config import`.\n");
     text.extend(others.iter().map(|finding| format!("# {finding}\n")));
     text += body;
     if !unneeded.is_empty() {

@@ -12,21 +12,21 @@ impl Importer {
         let site = self.out.text_at("cluster.site").map(str::to_owned);
         let slot = self.out.at("replication.slot").and_then(|slot| slot.as_integer());
 
-        if site.is_none() || slot.is_none() {
+        let (Some(site), Some(slot)) = (site, slot) else {
             self.unsupported(
                 SETTING,
-                "the two servers need different names and slots before their first start, or they can never \
-                 replicate; import again with `--site a --slot 0` on one, and `--site b --slot 1` on the other",
+                "a server that starts with this file can never replicate; first run `roost init` on one server and \
+                 `roost join` on the other, as in docs/migrate/pair.md",
             );
-        }
+            return String::new();
+        };
         self.note(
             SETTING,
-            "nothing is replicated until the comments at the end are completed; see \"A replicator pair\" in \
-             docs/migrate/several-servers.md",
+            "nothing is replicated until the comments at the end are completed; see docs/reference/by-hand.md",
         );
 
-        let other_site = if site.as_deref() == Some("b") { "a" } else { "b" };
-        let other_slot = u8::from(slot.is_none_or(|slot| slot == 0));
+        let other_site = if site == "b" { "a" } else { "b" };
+        let other_slot = u8::from(slot == 0);
         let peer = format!("{}:7001", host_of(&replica).unwrap_or("HOST"));
         format!(
             "\n# To replicate, add peer = \"ADDRESS:7001\" to [listen], and complete these:\n\

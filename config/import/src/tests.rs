@@ -506,3 +506,15 @@ fn what_a_lua_script_would_lack_is_named() {
     }
     assert!(import(body, "import_environment = API_KEY").1.contains("API_KEY is not set"));
 }
+
+#[test]
+fn notes_that_differ_only_in_a_path_become_one() {
+    let note = |text| Finding::new(Impact::Note, "ssl_key", text);
+    let folded = fold(vec![
+        note("read /a, then go"),
+        note("other"),
+        note("read /b, then go"),
+        note("read /c, then go"),
+    ]);
+    assert_eq!(folded, [note("read /a, then go (and 2 more like it)"), note("other")]);
+}

@@ -79,7 +79,7 @@ impl Command {
             Self::Explain(args) => args.target(),
             Self::Uid(command) => command.target(),
             Self::Replication(ReplicationCommand::Retry(args)) => CommandTarget::User(&args.user),
-            Self::Replication(ReplicationCommand::Conflicts(args)) => CommandTarget::User(&args.user),
+            Self::Replication(ReplicationCommand::Conflicts(args)) => args.target(),
             Self::Replication(ReplicationCommand::Home(args)) => args.target(),
             Self::Demo(_)
             | Self::Init(_)

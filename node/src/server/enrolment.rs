@@ -6,30 +6,25 @@
 use std::sync::Arc;
 
 use config::ReplicationSite;
-use nfs_compat::{DiskFs, Fs};
-use nix::unistd::{getegid, geteuid};
 use rpc::enrolment::{Caller, EnrolmentStream};
 use rpc::tree::{Handler as _, TreeView};
-use rpc::{PeerIdentity, pki};
 use serde::Serialize;
 
 use super::admission;
+use super::applicants::{CERTIFICATE_S, Host, members_for};
 use super::reconfigure::all_sites::{self, PeerReply};
 use super::reconfigure::apply_settings::Terms;
-use super::reconfigure::shared_settings::SharedSettings;
 use super::same_tree::TreeCheck;
 use crate::admin::all_sites::{Answer, Question};
 use crate::context::verdict::DAY_S;
 use crate::context::{NodeContext, settings};
 use crate::frontend::edge_protocol::{receive, receive_up_to, send};
 use crate::roster::messages::{Admission, Applicant, Description, EXCHANGE_TIMEOUT, Offer, Request};
-use crate::roster::{InvitedRole, PeerSite, Roster, RosterRefusal};
+use crate::roster::{Roster, RosterRefusal};
 use crate::settings::SiteSettings;
 use crate::time;
 
-/// The certificate of an edge or an arbiter is valid for this long.
-const CERTIFICATE_S: i64 = 365 * DAY_S;
-/// It is renewed at this age, so that its holder can be switched off for most of a year.
+/// The certificate of an edge or an arbiter is renewed at this age, so that its holder can be switched off for most of a year.
 const RENEW_AFTER_S: i64 = 30 * DAY_S;
 /// A peer site can send settings with their scripts.
 const PEER_REQUEST_BYTES_MAX: u32 = 2 * crate::settings::BYTES_MAX as u32;
@@ -87,22 +82,19 @@ impl EnrolmentService {
             Some(marker) => self.tree.find(marker).await.view == TreeView::Same,
             None => false,
         };
-        let shared = SharedSettings::for_role(&node.roster.file, &node.config_file, &role);
-        let shared =
-            shared.map_err(|error| RosterRefusal::Impossible(format!("node {}: {error:#}", node.name)))?;
+        self.host().offer(&roster, &role, sees_marker)
+    }
 
-        let mut files = node.config.auth.passdb.iter().filter_map(|passdb| passdb.path.as_ref());
-        Ok(Offer {
-            unix_s: time::unix_s(),
-            uid: geteuid().as_raw(),
-            gid: getegid().as_raw(),
-            sees_marker,
-            has_users: files.any(|file| DiskFs::new().metadata(file).is_ok_and(|file| file.length > 0)),
-            settings: shared.table.to_string(),
-            withheld: shared.withheld,
-            scripts: shared.scripts,
-            is_returning: matches!(&role, InvitedRole::Site { name, .. } if roster.site(name).is_some()),
-        })
+    fn host(&self) -> Host {
+        let node = &self.node;
+        let linked = node.replicator.links().filter(|(_, is_up, _)| *is_up);
+        Host {
+            roster: Arc::clone(&node.roster),
+            config_file: node.config_file.clone(),
+            own_ca: node.node_tls.own_ca(),
+            linked_sites: linked.map(|(site, ..)| site.to_owned()).collect(),
+            highest_edge: node.monitoring.edges.lock().keys().last().copied().unwrap_or(0),
+        }
     }
 
     fn check_majority(&self) -> Result<(), RosterRefusal> {
@@ -122,106 +114,12 @@ impl EnrolmentService {
             .change_roster(move |roster| {
                 let role = roster.redeem(&token, time::unix_s())?;
                 service.check_majority()?;
-                service.admit(roster, &role, &applicant).map(|admission| (role, admission))
+                service.host().admit(roster, &role, &applicant).map(|admission| (role, admission))
             })
             .await?;
 
         tracing::info!(target: replication::AUDIT, ?role, id = admission.id, address, remote, "a token was redeemed");
         Ok(admission)
-    }
-
-    fn admit(
-        &self,
-        roster: &mut Roster,
-        role: &InvitedRole,
-        applicant: &Applicant,
-    ) -> Result<Admission, RosterRefusal> {
-        let node = &self.node;
-        let own = &node.config.cluster.site;
-        if *role != InvitedRole::Edge && !config::is_host_and_port(&applicant.address) {
-            return Err(RosterRefusal::Impossible("the address is not a host and a port".to_owned()));
-        }
-
-        let mut admission = Admission {
-            id: 1,
-            ca: node.node_tls.own_ca(),
-            ca_key: None,
-            former_keys: Default::default(),
-            former_rules: String::new(),
-            site: Description::default(),
-        };
-        match role {
-            InvitedRole::Node => {
-                admission.id = roster.admit_member(&applicant.address, role)?;
-                admission.ca_key = node.roster.ca.as_ref().map(|ca| ca.key.clone());
-            }
-            InvitedRole::Arbiter => {
-                admission.id = roster.admit_member(&applicant.address, role)?;
-                let identity = PeerIdentity::arbiter(own, admission.id);
-                admission.site.certificate = Some(self.certify(&identity, &applicant.public_key)?);
-                admission.site.members = members_for(roster, &identity);
-            }
-            InvitedRole::Edge => {
-                let highest_seen = node.monitoring.edges.lock().keys().last().copied();
-                admission.id = roster.admit_edge(highest_seen.unwrap_or(0))?;
-                let identity = PeerIdentity::new(own, admission.id, true);
-                admission.site.certificate = Some(self.certify(&identity, &applicant.public_key)?);
-                admission.site.members = members_for(roster, &identity);
-            }
-            InvitedRole::Site { name, slot, .. } => {
-                self.admit_site(roster, name, *slot, applicant)?;
-                admission.site.sites = self.sites_for(roster, name);
-                admission.former_keys = roster.peers_keys.get(name).cloned().unwrap_or_default();
-                admission.former_rules = roster.peers_rules.get(name).cloned().unwrap_or_default();
-            }
-        }
-        Ok(admission)
-    }
-
-    fn admit_site(
-        &self,
-        roster: &mut Roster,
-        name: &str,
-        slot: u8,
-        applicant: &Applicant,
-    ) -> Result<(), RosterRefusal> {
-        if self.node.replicator.links().any(|(site, is_up, _)| site == name && is_up) {
-            return Err(RosterRefusal::Impossible(format!("site {name} exists and is running")));
-        }
-        rpc::tls::fingerprint_of(&applicant.ca)
-            .map_err(|error| RosterRefusal::Impossible(error.to_string()))?;
-
-        let slot = roster.slot_for(name, Some(slot), &self.node.roster.file)?;
-        roster.set_site(PeerSite {
-            name: name.to_owned(),
-            slot,
-            ca: applicant.ca.clone(),
-            addresses: vec![applicant.address.clone()],
-            generation: roster.site(name).map_or(0, |earlier| earlier.generation) + 1,
-            is_removed: false,
-        });
-        Ok(())
-    }
-
-    fn certify(&self, identity: &PeerIdentity, public_key: &[u8]) -> Result<String, RosterRefusal> {
-        let impossible = |why: &dyn std::fmt::Display| RosterRefusal::Impossible(why.to_string());
-        let ca =
-            self.node.roster.ca.as_ref().ok_or_else(|| impossible(&"this node has no cluster.tls.ca_key"))?;
-        let expiry = (time::unix_s() + CERTIFICATE_S).unsigned_abs();
-        pki::certify(ca, identity, public_key, expiry).map_err(|error| impossible(&error))
-    }
-
-    /// This site, and its joined peers other than `asking`.
-    fn sites_for(&self, roster: &Roster, asking: &str) -> Vec<PeerSite> {
-        let own = PeerSite {
-            name: self.node.config.cluster.site.clone(),
-            slot: self.node.config.replication.slot,
-            ca: self.node.node_tls.own_ca(),
-            addresses: roster.own_addresses(),
-            generation: 0,
-            is_removed: false,
-        };
-        roster.peer_sites().filter(|site| site.name != asking).cloned().chain([own]).collect()
     }
 
     /// The peer site of which the caller is a full node.
@@ -280,7 +178,7 @@ impl EnrolmentService {
             return Ok(Description {
                 set_keys: Some(set_keys),
                 rules: crate::settings::peer_rules::for_peer(&self.node.roster.applied(), &peer),
-                sites: roster.map(|roster| self.sites_for(&roster, &peer.name)).unwrap_or_default(),
+                sites: roster.map(|roster| self.host().sites_for(&roster, &peer.name)).unwrap_or_default(),
                 settings: settings::for_site(&self.node.roster.applied(), &self.node.config_file, &peer),
                 is_caller_unreachable: !self
                     .node
@@ -304,17 +202,11 @@ impl EnrolmentService {
         }
 
         let is_due = expiry.is_some_and(|expiry| expiry - time::unix_s() < CERTIFICATE_S - RENEW_AFTER_S);
-        let certificate = is_due.then(|| self.certify(&identity, &public_key)).transpose()?;
+        let certificate = is_due.then(|| self.host().certify(&identity, &public_key)).transpose()?;
         Ok(Description { members: members_for(&roster, &identity), certificate, ..Description::default() })
     }
 }
 
-/// An edge needs only the nodes that serve.
-fn members_for(roster: &Roster, caller: &PeerIdentity) -> Vec<crate::roster::Member> {
-    let members = roster.members.iter();
-    members.filter(|member| !caller.is_edge() || !(member.is_arbiter || member.is_joining)).cloned().collect()
-}
-
-fn to_json(reply: impl Serialize) -> Result<serde_json::Value, RosterRefusal> {
+pub(crate) fn to_json(reply: impl Serialize) -> Result<serde_json::Value, RosterRefusal> {
     serde_json::to_value(reply).map_err(|error| RosterRefusal::Impossible(error.to_string()))
 }

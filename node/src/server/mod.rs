@@ -9,6 +9,7 @@
 
 pub mod admin;
 pub(crate) mod admission;
+pub(crate) mod applicants;
 mod background;
 mod cluster_log;
 mod control;
@@ -16,7 +17,7 @@ mod copy_check;
 pub mod databases;
 mod deliver_socket;
 pub mod edge_service;
-mod enrolment;
+pub(crate) mod enrolment;
 pub mod follow_roster;
 pub mod http;
 pub(crate) mod join_site;

@@ -82,11 +82,11 @@ pub(crate) fn examine(file: &NodeFile, config: &Config) -> PreflightReport {
 
     let keys = Arc::new(KeyFiles::from(file.copy_keys(config)));
     // When started as root, the node creates these directories if they are missing and changes their owner if
-    // they are empty.
+    // they are empty and root's.
     let mut directories = vec![("node.state_dir", &config.node.state_dir), ("mail.root", &config.mail.root)];
     directories.retain(|(key, path)| match fs.read_dir(path) {
         _ if config.is_edge() || (*key == "mail.root" && !config.is_full_node()) => false,
-        Ok(entries) => !entries.is_empty() || !privileges::is_root(),
+        Ok(entries) => !entries.is_empty() || !privileges::is_root() || privileges::user_of(path).is_some(),
         Err(error) => !error.is_not_found(),
     });
 
@@ -216,7 +216,12 @@ impl PreflightReport {
                 format!("{} is not a directory", path.display())
             }
             (Ok(_), Err(error)) => {
-                format!("the user that the node runs as cannot use {}: {}", path.display(), error.desc())
+                let owner = privileges::user_of(path).unwrap_or_else(|| "root".to_owned());
+                format!(
+                    "the user that the node runs as cannot use {}: {}; it belongs to {owner}",
+                    path.display(),
+                    error.desc()
+                )
             }
             (Ok(_), Ok(())) => return,
         };

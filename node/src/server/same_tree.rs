@@ -62,7 +62,7 @@ pub(super) enum TreeVerdict {
 }
 
 impl TreeCheck {
-    pub(super) fn new(fs: &Arc<dyn Fs>, root: &Path) -> Self {
+    pub(crate) fn new(fs: &Arc<dyn Fs>, root: &Path) -> Self {
         Self {
             fs: Arc::clone(fs),
             root: root.to_owned(),

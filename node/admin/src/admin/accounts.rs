@@ -144,7 +144,12 @@ impl AccountEntry {
         let record = context.find_user(name).await?;
         let found = context.running.services.auth.lookup(record.user.as_str()).await;
         let has_user = found.ok().map(|found| found.is_some_and(|found| found.account == record.account));
-        Ok(Self::of(&context.running, &record, has_user, Effort::Volume).await)
+        let entry = Self::of(&context.running, &record, has_user, Effort::Volume).await;
+
+        // The witness of an account's first commit reaches the other nodes later than the catalog does.
+        let is_stored =
+            context.running.services.directory.catalog.read().is_stored(account_id(&record.account));
+        Ok(Self { used: entry.used || is_stored, ..entry })
     }
 
     async fn of(running: &NodeContext, record: &UserRecord, has_user: Option<bool>, effort: Effort) -> Self {

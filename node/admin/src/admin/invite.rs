@@ -9,9 +9,11 @@ use super::health::CheckSite;
 use super::routing::NodeReply;
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::context::report::NodeReport;
+use crate::roster::store::RosterStore;
 use crate::roster::token::Token;
 use crate::roster::{InvitedRole, PeerSite, Roster, RosterRefusal};
 use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 #[derive(Clone, Serialize)]
 pub enum Invitee {
@@ -21,7 +23,7 @@ pub enum Invitee {
     Site { name: String, slot: Option<u8>, is_standby: bool },
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub struct Invite {
     pub invitee: Invitee,
     pub valid_s: i64,
@@ -41,51 +43,63 @@ impl SiteOperation for Invite {
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
         let running = &context.running;
         check_nodes(context).await?;
-        self.check_site(context)?;
+        self.check_site(&running.roster.file)?;
+        if let Invitee::Site { name, .. } = &self.invitee
+            && running.replicator.links().any(|(site, is_up, _)| site == name && is_up)
+        {
+            return Err(refuse_site(
+                name,
+                "it exists and is running. To give it another node, run `roost invite node` there",
+            ));
+        }
 
-        let ca = rpc::tls::fingerprint_of(&running.node_tls.own_ca()).map_err(AdminError::internal)?;
-        let now_s = time::unix_s();
-        let expires_s = now_s.saturating_add(self.valid_s);
+        let invite = self.clone();
         let store = running.roster.clone();
-        let invitee = self.invitee.clone();
-        let invite = move |roster: &mut Roster| {
-            let role = match invitee.clone() {
-                Invitee::Node => InvitedRole::Node,
-                Invitee::Arbiter => InvitedRole::Arbiter,
-                Invitee::Edge => InvitedRole::Edge,
-                Invitee::Site { name, slot, is_standby } => {
-                    InvitedRole::Site { slot: roster.slot_for(&name, slot, &store.file)?, name, is_standby }
-                }
-            };
-            let token =
-                Token::new(store.file.cluster.site.clone(), addresses(roster, store.file.node.id)?, ca, role);
-            roster.invite(&token, expires_s, now_s).map(|()| token)
-        };
-
-        let token = running.change_roster(invite).await?;
-        Ok(Invitation { token: token.to_string(), expires: time::format::rfc3339(expires_s) })
+        let own_ca = running.node_tls.own_ca();
+        let record = move || invite.record(&store, &own_ca);
+        running.services.threads.run(Whose::Node, IoClass::Site, record).await?
     }
 }
 
 impl Invite {
-    fn check_site(&self, context: &AdminContext) -> Result<(), AdminError> {
-        let Invitee::Site { name, .. } = &self.invitee else { return Ok(()) };
-        let running = &context.running;
-        let file = &running.roster.file;
+    /// Adds the invitation to the roster. Blocking.
+    pub fn record(&self, store: &RosterStore, own_ca: &str) -> Result<Invitation, AdminError> {
+        let file = &store.file;
+        let ca = rpc::tls::fingerprint_of(own_ca).map_err(AdminError::internal)?;
+        let now_s = time::unix_s();
+        let expires_s = now_s.saturating_add(self.valid_s);
+        let token = store.change(|roster| {
+            let role = match self.invitee.clone() {
+                Invitee::Node => InvitedRole::Node,
+                Invitee::Arbiter => InvitedRole::Arbiter,
+                Invitee::Edge => InvitedRole::Edge,
+                Invitee::Site { name, slot, is_standby } => {
+                    InvitedRole::Site { slot: roster.slot_for(&name, slot, file)?, name, is_standby }
+                }
+            };
+            let token = Token::new(file.cluster.site.clone(), addresses(roster, file.node.id)?, ca, role);
+            roster.invite(&token, expires_s, now_s).map(|()| token)
+        })?;
+        Ok(Invitation { token: token.to_string(), expires: time::format::rfc3339(expires_s) })
+    }
 
+    pub fn check_site(&self, file: &config::Config) -> Result<(), AdminError> {
+        let Invitee::Site { name, .. } = &self.invitee else { return Ok(()) };
         let why = if !config::is_label(name) {
             return Err(AdminError::usage("a site's name consists of 1 to 63 letters, digits, - and _"));
         } else if *name == file.cluster.site {
             "that is the name of this site"
         } else if file.replication.site.iter().any(|site| site.name == *name && !site.peers.is_empty()) {
             "[[replication.site]] has it with addresses of its own; remove its peers and ca there, and restart the nodes"
-        } else if running.replicator.links().any(|(site, is_up, _)| site == name && is_up) {
-            "it exists and is running. To give it another node, run `roost invite node` there"
         } else {
             return Ok(());
         };
-        Err(AdminError::new(ErrorKind::Data, format!("cannot invite site {name}: {why}")))
+        Err(refuse_site(name, why))
     }
+}
+
+fn refuse_site(name: &str, why: &str) -> AdminError {
+    AdminError::new(ErrorKind::Data, format!("cannot invite site {name}: {why}"))
 }
 
 /// Fails unless every node that answers would learn of the new machine.

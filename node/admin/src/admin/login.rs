@@ -64,6 +64,12 @@ impl SiteOperation for TestLogin {
             LoginOutcome::TemporaryFailure(reason) => return Err(AdminError::try_again(reason)),
         };
 
+        if services.directory.catalog.read().entry(&record.account).record.is_handed_back() {
+            return Err(AdminError::try_again(
+                "the password is right, but the user was handed back: run `roost adopt` first",
+            ));
+        }
+
         let home = services
             .homes
             .home(&record)

@@ -70,6 +70,9 @@ pub struct Offer {
     /// Whether the invited site takes the place of a lost one.
     #[serde(default)]
     pub is_returning: bool,
+    /// Whether no node of the site has run yet.
+    #[serde(default)]
+    pub awaits_start: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]

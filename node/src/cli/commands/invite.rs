@@ -11,6 +11,8 @@ use crate::cli::output::Context;
 ///
 /// The token works once, for that role. Whoever has the token of a node or a site can get all mail, so pass it on
 /// like a password.
+///
+/// Before the site's first start, the command itself answers `roost join`, and ends when the token has been used.
 #[derive(Debug, Args)]
 pub(crate) struct InviteArgs {
     /// The role of the new machine
@@ -38,7 +40,11 @@ enum Role {
 }
 
 pub(crate) async fn run(context: &Context, args: InviteArgs) -> Result<Exit, AdminError> {
-    let invitee = match (args.role, args.name) {
+    context.on_site(operation(&args)?, |invitation| format!("{}\n", invitation.token)).await
+}
+
+pub(crate) fn operation(args: &InviteArgs) -> Result<Invite, AdminError> {
+    let invitee = match (args.role, args.name.clone()) {
         (Role::Node, None) => Invitee::Node,
         (Role::Arbiter, None) => Invitee::Arbiter,
         (Role::Edge, None) => Invitee::Edge,
@@ -55,7 +61,7 @@ pub(crate) async fn run(context: &Context, args: InviteArgs) -> Result<Exit, Adm
             "--expires takes a duration such as 30m or 2h, of at most {VALID_DAYS_MAX}d"
         ))
     })?;
-    context.on_site(Invite { invitee, valid_s }, |invitation| format!("{}\n", invitation.token)).await
+    Ok(Invite { invitee, valid_s })
 }
 
 const VALID_DAYS_MAX: i64 = 90;

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use auth::passdb::SecretText;
 use config::{Config, NodeRole};
-use nfs_compat::{DiskFs, Fs};
+use nfs_compat::{DiskFs, Fs, IfPresent as _};
 use sha2::{Digest, Sha256};
 use toml::{Table, Value};
 
+use super::imported::Imported;
 use super::{MachineArgs, misconfigured};
 use crate::admin::{AdminError, ErrorKind};
 use crate::server::privileges::{self, is_root};
@@ -20,21 +21,26 @@ const HEADER: &str = "# Written by `roost init` or `roost join`. Edit it freely.
 const PACKAGED: [&str; 2] =
     [include_str!("../../../../packaging/roost.toml"), include_str!("../../../../packaging/edge.toml")];
 const BYTES_MAX: u64 = 1 << 20;
+/// `cluster.voters` of a new site.
+pub(super) const VOTERS: i64 = 5;
 
 pub(super) struct Draft {
     /// Absolute.
     pub(super) file: PathBuf,
     role: NodeRole,
     table: Table,
+    imported: Option<Imported>,
+}
+
+/// Empty if there is no such file.
+pub(super) fn read(file: &Path) -> Result<String, AdminError> {
+    let bytes = DiskFs::new().read(file, BYTES_MAX).if_present()?.unwrap_or_default();
+    Ok(auth::passdb::decode_text(&bytes))
 }
 
 /// Fails if the file has anything that neither the package nor these commands wrote.
 pub(super) fn check_unedited(file: &Path) -> Result<(), AdminError> {
-    let bytes = match DiskFs::new().read(file, BYTES_MAX) {
-        Err(error) if error.is_not_found() => return Ok(()),
-        bytes => bytes?,
-    };
-    let text = String::from_utf8_lossy(&bytes);
+    let text = read(file)?;
 
     let written = text.strip_prefix(HEADER).and_then(|rest| rest.split_once('\n'));
     let is_ours = written.is_some_and(|(sum, body)| sum == checksum(body));
@@ -92,7 +98,7 @@ impl Draft {
         settings: Table,
         args: &MachineArgs,
     ) -> Result<Self, AdminError> {
-        let mut draft = Self { file: std::path::absolute(file)?, role, table: settings };
+        let mut draft = Self { file: std::path::absolute(file)?, role, table: settings, imported: None };
         draft.set("cluster.joined", true);
         draft.set("cluster.tls.ca", "pki/ca.pem");
         if role == NodeRole::Full {
@@ -119,6 +125,17 @@ impl Draft {
             draft.set("cluster.tls.certificate", text_of(&certificate)?);
         }
         Ok(draft)
+    }
+
+    /// For the first node of a site that takes Dovecot's place.
+    pub(super) fn of_import(file: &Path, imported: Imported, args: &MachineArgs) -> Result<Self, AdminError> {
+        let mut draft = Self::new(file, NodeRole::Full, imported.table.clone(), args)?;
+        draft.set("cluster.voters", VOTERS);
+        Ok(Self { imported: Some(imported), ..draft })
+    }
+
+    pub(super) fn is_imported(&self) -> bool {
+        self.imported.is_some()
     }
 
     /// An existing mail tree keeps its owner.
@@ -235,6 +252,10 @@ impl Draft {
     }
 
     pub(super) fn text(&self) -> String {
+        if let Some(imported) = &self.imported {
+            return imported.text_with(&self.table);
+        }
+
         let body = format!("\n{}", self.table);
         format!("{HEADER}{}\n{body}", checksum(&body))
     }

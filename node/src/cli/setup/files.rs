@@ -66,7 +66,15 @@ impl NewFiles {
             files.fs.create_dir(directory).map_err(cannot_create)?;
             set_mode(directory, 0o755).map_err(cannot_create)?;
         }
-        files.make_for_node(&config.node.state_dir)?;
+        let state_dir = &config.node.state_dir;
+        files.make_for_node(state_dir)?;
+
+        // It may have been made for the package's user, and Dovecot's mail has another.
+        if let Some(run_as) =
+            run_as.filter(|_| files.fs.read_dir(state_dir).is_ok_and(|found| found.is_empty()))
+        {
+            run_as.chown(state_dir).map_err(cannot_create)?;
+        }
         Ok(files)
     }
 

@@ -15,6 +15,7 @@ use toml::Table;
 use super::draft::{self, Draft};
 use super::files::{NewFiles, Readers};
 use super::from_backup::{self, BackupArgs};
+use super::imported::Imported;
 use super::{MachineArgs, misconfigured};
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
@@ -25,6 +26,7 @@ use crate::settings::keys::set;
 use crate::settings::scripts::Scripts;
 use crate::volume::{self, startup_check};
 
+const FIRST_SITE: &str = "a";
 /// As in the package's configuration, with the dashboard.
 const LISTENERS: [(&str, &str); 4] = [
     ("listen.imap", "127.0.0.1:143"),
@@ -42,7 +44,7 @@ const FOR_NEW_TREES: [(&str, &str); 2] =
 /// Set up the first node of a new site
 ///
 /// Writes the file that --config names, and the site's CA to the directory pki beside it. A file that has been edited
-/// is not replaced. Start the node afterwards.
+/// is not replaced. One from `roost config import` keeps its settings. Start the node afterwards.
 ///
 /// With --from-backup, the site gets the settings, the scripts and all mail of a lost one. The command first names each
 /// secret that this machine lacks, and then exits with 78 without a change.
@@ -55,7 +57,7 @@ pub(crate) struct InitArgs {
     #[arg(
         long,
         value_name = "NAME",
-        default_value = "a",
+        default_value = FIRST_SITE,
         default_value_if("from_backup", ArgPredicate::IsPresent, None)
     )]
     pub(super) site: Option<String>,
@@ -67,28 +69,20 @@ pub(crate) struct InitArgs {
 
 pub(crate) fn run(args: &InitArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let file = globals.config_file();
-    draft::check_unedited(&file)?;
     if let Some(location) = &args.backup.from_backup {
+        draft::check_unedited(&file)?;
         return from_backup::run(location, args, globals);
     }
 
-    let mut settings = Table::new();
-    set(&mut settings, "cluster.site", args.site.clone().unwrap_or_default());
-    set(&mut settings, "cluster.voters", 5);
-    set(&mut settings, "node.sandbox", true);
-    for (key, address) in LISTENERS {
-        set(&mut settings, key, vec![address]);
+    let mut draft = match Imported::find(&file, args.machine.from_dovecot.as_deref())? {
+        Some(imported) => Draft::of_import(&file, imported, &args.machine)?,
+        None => new_site(&file, &args.machine)?,
+    };
+    let site = args.site.as_deref().unwrap_or(FIRST_SITE);
+    if site != FIRST_SITE || draft.get("cluster.site").is_none() {
+        draft.set("cluster.site", site);
     }
-    let mut draft = Draft::new(&file, NodeRole::Full, settings, &args.machine)?;
     draft.set("listen.peer", draft::resolve(&args.address)?.to_string());
-    if args.machine.users.is_none() {
-        draft.set_passwd_file("users".to_owned());
-    }
-
-    draft.set("mail.mailbox", MAILBOXES.map(special_mailbox).to_vec());
-    if has_no_older_mail(&draft.load()?.mail.root, &file) {
-        FOR_NEW_TREES.into_iter().for_each(|(key, value)| draft.set(key, value));
-    }
 
     let config = draft.load()?;
     create(&mut draft, &config, &args.address, None)?;
@@ -96,13 +90,37 @@ pub(crate) fn run(args: &InitArgs, globals: &Globals) -> Result<Exit, AdminError
     print_line(if globals.json {
         json!({ "config": draft.file, "site": config.cluster.site, "id": config.node.id }).to_string()
     } else {
+        let start = if draft.is_imported() { " in Dovecot's place" } else { "" };
         format!(
-            "{} is node 1 of site {}. Start it, and add machines with `roost invite`.",
+            "{} is node {} of site {}. Start it{start}, and add machines with `roost invite`.",
             draft.file.display(),
+            config.node.id,
             config.cluster.site
         )
     });
     Ok(Exit::Ok)
+}
+
+fn new_site(file: &Path, machine: &MachineArgs) -> Result<Draft, AdminError> {
+    let mut settings = Table::new();
+    set(&mut settings, "cluster.voters", draft::VOTERS);
+    set(&mut settings, "node.sandbox", true);
+    for (key, address) in LISTENERS {
+        set(&mut settings, key, vec![address]);
+    }
+
+    let mut draft = Draft::new(file, NodeRole::Full, settings, machine)?;
+    if machine.users.is_none() {
+        draft.set_passwd_file("users".to_owned());
+    }
+    draft.set("mail.mailbox", MAILBOXES.map(special_mailbox).to_vec());
+    if has_no_older_mail(
+        &machine.mail_root.clone().map_or(Ok(config::Mail::default().root), std::path::absolute)?,
+        file,
+    ) {
+        FOR_NEW_TREES.into_iter().for_each(|(key, value)| draft.set(key, value));
+    }
+    Ok(draft)
 }
 
 fn special_mailbox(name: &str) -> Table {
@@ -144,6 +162,7 @@ pub(super) fn create(
             files.on_volume(|| Ok(claim.mark_as_copy()?))?;
             files.write_settings(config, &ca.key, draft.split_off_site(scripts))?;
         }
+        None if draft.is_imported() => {}
         None => {
             let mut users = config.auth.passdb.iter().filter_map(|passdb| passdb.path.as_ref());
             users.try_for_each(|users| files.make_passwd_file(users, &config.mail.root))?;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the token is redeemed only after all checks have passed, so it still works after a refusal.
 
-use std::io::Read as _;
+use std::io::{BufRead as _, Read as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +17,7 @@ use toml::Table;
 
 use super::draft::{self, Draft};
 use super::files::{NewFiles, Readers};
+use super::imported::Imported;
 use super::{MachineArgs, misconfigured};
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::exit::{Exit, eprint_line, print_line};
@@ -40,7 +41,8 @@ const TOKEN_BYTES_MAX: u64 = 64 << 10;
 /// Join a site, or begin a second one, with a token from `roost invite`
 ///
 /// Checks the clock, and for a node the mail volume and the user id. Then writes the file that --config names, and the
-/// keys to the directory pki beside it. A file that has been edited is not replaced. Start the node afterwards.
+/// keys to the directory pki beside it. A file that has been edited is not replaced. A new site keeps the settings from
+/// `roost config import`, and the mail. Start the node afterwards.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
     /// The token, or - to read it from standard input
@@ -60,12 +62,23 @@ pub(crate) fn run(args: &JoinArgs, globals: &Globals) -> Result<Exit, AdminError
         InvitedRole::Edge => NodeRole::Edge,
     };
     let file = config_file(globals, role);
-    draft::check_unedited(&file)?;
+    let imported = match (&token.role, args.machine.from_dovecot.as_deref()) {
+        (InvitedRole::Site { .. }, dovecot_conf) => Imported::find(&file, dovecot_conf)?,
+        (_, None) => draft::check_unedited(&file).map(|()| None)?,
+        (_, Some(_)) => {
+            return Err(AdminError::usage(
+                "only a new site has settings of its own: leave out --from-dovecot",
+            ));
+        }
+    };
     let own = own_address(args, role)?;
 
-    let (inviter, offer) = Inviter::find(token)?;
+    let (inviter, mut offer) = Inviter::find(token)?;
     check_clock(&offer)?;
-    let mut draft = draft(&file, role, &offer, args, &inviter)?;
+    let mut draft = match imported {
+        Some(imported) => own_draft(&file, imported, &mut offer, args)?,
+        None => draft(&file, role, &offer, args, &inviter)?,
+    };
     if let Some(own) = own {
         draft.set("listen.peer", own.to_string());
         if let Ok(theirs) = draft::resolve(&inviter.address) {
@@ -99,20 +112,24 @@ pub(crate) fn run(args: &JoinArgs, globals: &Globals) -> Result<Exit, AdminError
     let run_as = files.run_as;
     files.keep()?;
 
-    report(&config, &draft.file, &Lacks::of(&draft.file, run_as), &offer, globals.json);
+    report(&config, &draft, &Lacks::of(&draft.file, run_as), &offer, globals.json);
     Ok(Exit::Ok)
 }
 
+/// Reads no further than the token's end, because a `roost invite` that answers by itself still runs.
 fn read_token(argument: &str) -> Result<Token, AdminError> {
-    let mut bytes = argument.as_bytes().to_vec();
-    if argument == "-" {
-        bytes.clear();
-        std::io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut bytes)?;
-    }
-
     // A mail program or a terminal may have wrapped it.
-    let text: String = encoding_rs::UTF_8.decode(&bytes).0.split_whitespace().collect();
-    Token::parse(&text).ok_or_else(|| {
+    let parse = |bytes: &[u8]| {
+        Token::parse(&encoding_rs::UTF_8.decode(bytes).0.split_whitespace().collect::<String>())
+    };
+
+    let mut token = parse(argument.as_bytes());
+    let mut bytes = Vec::new();
+    let mut input = std::io::stdin().lock().take(TOKEN_BYTES_MAX);
+    while argument == "-" && token.is_none() && input.read_until(b'\n', &mut bytes)? > 0 {
+        token = parse(&bytes);
+    }
+    token.ok_or_else(|| {
         AdminError::new(ErrorKind::NotPermitted, "this is not a whole token of `roost invite`; copy it again")
     })
 }
@@ -185,6 +202,30 @@ fn check_clock(offer: &Offer) -> Result<(), AdminError> {
     Ok(())
 }
 
+/// Takes only the new site's name and place from the offer, and drops the rest of that.
+fn own_draft(
+    file: &Path,
+    imported: Imported,
+    offer: &mut Offer,
+    args: &JoinArgs,
+) -> Result<Draft, AdminError> {
+    let offered = offered_settings(offer)?;
+    let mut draft = Draft::of_import(file, imported, &args.machine)?;
+    for (section, key) in [("cluster", "site"), ("replication", "slot"), ("replication", "standby")] {
+        if let Some(value) = offered.get(section).and_then(|section| section.get(key)) {
+            draft.set(&format!("{section}.{key}"), value.clone());
+        }
+    }
+
+    offer.scripts = None;
+    offer.withheld.clear();
+    Ok(draft)
+}
+
+fn offered_settings(offer: &Offer) -> Result<Table, AdminError> {
+    offer.settings.parse().map_err(|_| AdminError::internal("cannot read the site's settings"))
+}
+
 /// Until the site has answered, an edge or an arbiter has stand-ins for its id and for the members.
 fn draft(
     file: &Path,
@@ -193,8 +234,7 @@ fn draft(
     args: &JoinArgs,
     inviter: &Inviter,
 ) -> Result<Draft, AdminError> {
-    let unreadable = |_| AdminError::internal("cannot read the site's settings");
-    let mut settings: Table = offer.settings.parse().map_err(unreadable)?;
+    let mut settings = offered_settings(offer)?;
     match inviter.token.role {
         InvitedRole::Edge => set(&mut settings, "listen.imaps", vec!["0.0.0.0:993"]),
         InvitedRole::Site { .. } => set(&mut settings, "listen.admin_http", vec!["127.0.0.1:1080"]),
@@ -398,7 +438,8 @@ impl Lacks {
     }
 }
 
-fn report(config: &Config, file: &Path, lacks: &Lacks, offer: &Offer, as_json: bool) {
+fn report(config: &Config, draft: &Draft, lacks: &Lacks, offer: &Offer, as_json: bool) {
+    let file = &draft.file;
     let Lacks { needs, problems } = lacks;
     let withheld = &offer.withheld;
     let role = config.node.role;
@@ -425,7 +466,14 @@ fn report(config: &Config, file: &Path, lacks: &Lacks, offer: &Offer, as_json: b
     problems.iter().for_each(eprint_line);
 
     let word = if role == NodeRole::Full { "node" } else { role.name() };
-    let when =
-        if needs.is_empty() && problems.is_empty() { "now" } else { "once `roost config check` passes" };
+    let when = if !needs.is_empty() || !problems.is_empty() {
+        "once `roost config check` passes"
+    } else if offer.awaits_start {
+        "when you start the others"
+    } else if draft.is_imported() {
+        "in Dovecot's place"
+    } else {
+        "now"
+    };
     print_line(format_args!("{} is {word} {id} of site {site}. Start it {when}.", file.display()));
 }

@@ -5,7 +5,9 @@
 mod draft;
 mod files;
 mod from_backup;
+mod imported;
 pub(crate) mod init;
+pub(crate) mod invite_offline;
 pub(crate) mod join;
 
 use std::path::PathBuf;
@@ -17,6 +19,9 @@ use crate::admin::{AdminError, ErrorKind};
 /// What differs from machine to machine.
 #[derive(Debug, Args)]
 pub(crate) struct MachineArgs {
+    /// Begin the site with the settings and the mail of this machine's Dovecot, as `roost config import` finds them
+    #[arg(long, value_name = "DOVECOT_CONF")]
+    from_dovecot: Option<PathBuf>,
     /// The mail tree [default: that of the inviting node, or /srv/mail]
     #[arg(long, value_name = "DIR")]
     mail_root: Option<PathBuf>,

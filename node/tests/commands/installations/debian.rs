@@ -79,6 +79,7 @@ impl Machine {
             ));
             self.run(&format!("cd /etc/dovecot; rm -r conf.d; cp -r {usr}/share/dovecot/conf.d {usr}/share/dovecot/dovecot.conf ."));
         }
+        self.run("for file in /usr/share/dovecot/protocols.d/submission*; do [ ! -e $file ] || mount --bind /dev/null $file; done");
         self.run(POSTFIX);
         self.run("$OLD dovecot -o log_path=/var/log/dovecot > /var/log/dovecot 2>&1");
     }

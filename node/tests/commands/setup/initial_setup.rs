@@ -140,6 +140,7 @@ fn the_first_of_three_nodes_says_whom_it_waits_for_and_survives_a_reload() {
     }
 
     node.signal(Signal::SIGHUP);
+    node.signal(Signal::SIGUSR1);
     assert!(node.roost(&["cluster", "status"]).fails(75).contains("waiting for nodes 2 and 3"));
     node.kill();
 }

@@ -44,11 +44,22 @@ fn fail2ban_finds_only_the_address_of_the_client() {
     ];
     names.iter().for_each(|name| assert_ne!(login(&node, name, "wrong"), "OK"));
     assert_eq!(login(&node, ADA, "secret"), "OK");
-    node.write(
-        "syslog",
-        &node.log().lines().map(|line| format!("Jan  1 00:00:00 mx roost[7]: {line}\n")).collect::<String>(),
-    );
-    for log in ["log", "syslog"] {
+    let time = "2027-01-01T00:00:00.123456789Z";
+    let keepers: [&dyn Fn(&str) -> String; 5] = [
+        &|line| line.to_owned(),
+        &|line| format!("Jan  1 00:00:00 mx roost[7]: {line}"),
+        &|line| format!("Jan  1 00:00:00 mx 3f4e5d6c7b8a[7]: {line}"),
+        &|line| format!("{time} stderr F {line}"),
+        &|line| {
+            format!(
+                r#"{{"log":{},"stream":"stderr","time":"{time}"}}"#,
+                serde_json::json!(format!("{line}\n"))
+            )
+        },
+    ];
+    for (number, keeper) in keepers.iter().enumerate() {
+        let log = &format!("log{number}");
+        node.write(log, &node.log().lines().map(|line| keeper(line) + "\n").collect::<String>());
         let filter = format!("{PACKAGING}/fail2ban-filter.conf");
         assert_eq!(
             output(Command::new("fail2ban-regex").args(["-o", "ip"]).arg(node.path(log)).arg(filter)),

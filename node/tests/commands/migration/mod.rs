@@ -9,6 +9,7 @@ mod guide;
 mod hand_back;
 pub(crate) mod killed;
 pub(crate) mod legacy_stores;
+mod pair_guide;
 pub(crate) mod release;
 mod replicator_pair;
 mod round_trip;

@@ -3,6 +3,9 @@
 //! Mail is often damaged, so decoding is best-effort and never fails. Invalid base64 octets are skipped, an
 //! `=` that starts no escape is kept, and unknown charsets are decoded as lossy UTF-8.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
+
 use crate::Span;
 use crate::source::{PIECE_BYTES_MIN, Source};
 
@@ -13,6 +16,9 @@ const PIECE_BYTES: usize = 8 << 10;
 /// The longest quoted-printable escape that is recognized across pieces: `=`, trailing blanks and a line end.
 const ESCAPE_BYTES_MAX: usize = 1000;
 const _: () = assert!(ESCAPE_BYTES_MAX < PIECE_BYTES_MIN);
+
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
 
 /// A Content-Transfer-Encoding (RFC 2045 §6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +50,11 @@ impl TransferEncoding {
         match self {
             Self::Identity => decoded.extend_from_slice(input),
             Self::QuotedPrintable => quoted_printable(input, &mut decoded),
-            Self::Base64 => base64(input, &mut Base64Group::default(), &mut decoded),
+            Self::Base64 => {
+                let mut digits = Base64Digits::default();
+                digits.push(input, &mut decoded);
+                digits.end_group(&mut decoded);
+            }
         }
         decoded
     }
@@ -59,7 +69,7 @@ impl TransferEncoding {
                 .or_else(|| memchr::memrchr(b'=', input).filter(|at| at + ESCAPE_BYTES_MAX >= input.len())),
             Self::Base64 => {
                 let start = memchr::memrchr(b'=', input).unwrap_or(0);
-                let digits = (start..input.len()).filter(|at| base64_value(input[*at]).is_some());
+                let digits = (start..input.len()).filter(|at| is_base64_digit(input[*at]));
                 let incomplete = digits.clone().count() % 4;
                 digits.rev().take(incomplete).last()
             }
@@ -80,13 +90,13 @@ impl TransferEncoding {
 pub(crate) struct TransferDecoder {
     encoding: TransferEncoding,
     rest: Span,
-    group: Base64Group,
+    digits: Base64Digits,
     decoded: Vec<u8>,
 }
 
 impl TransferDecoder {
     pub(crate) fn new(encoding: TransferEncoding, body: Span) -> Self {
-        Self { encoding, rest: body, group: Base64Group::default(), decoded: Vec::new() }
+        Self { encoding, rest: body, digits: Base64Digits::default(), decoded: Vec::new() }
     }
 
     /// Returns the next piece, which may be empty, or `None` at the end.
@@ -109,52 +119,58 @@ impl TransferDecoder {
         match self.encoding {
             TransferEncoding::Identity => return Some(input),
             TransferEncoding::QuotedPrintable => quoted_printable(input, &mut self.decoded),
-            TransferEncoding::Base64 => base64(input, &mut self.group, &mut self.decoded),
+            TransferEncoding::Base64 => self.digits.push(input, &mut self.decoded),
+        }
+        if is_last {
+            self.digits.end_group(&mut self.decoded);
         }
         Some(&self.decoded)
     }
 }
 
-fn base64_value(byte: u8) -> Option<u32> {
-    let value = match byte {
-        b'A'..=b'Z' => byte - b'A',
-        b'a'..=b'z' => byte - b'a' + 26,
-        b'0'..=b'9' => byte - b'0' + 52,
-        b'+' => 62,
-        b'/' => 63,
-        _ => return None,
-    };
-    Some(u32::from(value))
+fn is_base64_digit(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() | (byte == b'+') | (byte == b'/')
 }
 
-/// The bits of base64 that do not yet fill an octet.
-#[derive(Clone, Copy, Default)]
-struct Base64Group {
-    bits: u32,
-    count: u32,
-}
+/// The digits that have not been decoded. Between two pieces, they are less than a group.
+#[derive(Default)]
+struct Base64Digits(Vec<u8>);
 
-fn base64(input: &[u8], group: &mut Base64Group, decoded: &mut Vec<u8>) {
-    let Base64Group { mut bits, mut count } = *group;
-    for &byte in input {
-        if byte == b'=' {
+impl Base64Digits {
+    fn push(&mut self, mut input: &[u8], decoded: &mut Vec<u8>) {
+        while let Some(at) = memchr::memchr2(b'\n', b'=', input) {
+            self.0.extend_from_slice(input[..at].trim_ascii_end());
             // Padding ends a group. Keep going, because the body may be several encodings concatenated.
-            bits = 0;
-            count = 0;
-            continue;
+            if input[at] == b'=' {
+                self.end_group(decoded);
+            }
+            input = &input[at + 1..];
         }
 
-        let Some(value) = base64_value(byte) else { continue };
-        bits = bits << 6 | value;
-        count += 6;
-        if count >= 8 {
-            count -= 8;
-            let [.., octet] = (bits >> count).to_be_bytes();
-            bits &= (1 << count) - 1;
-            decoded.push(octet);
+        self.0.extend_from_slice(input.trim_ascii_end());
+        self.drop_invalid();
+        self.decode(self.0.len() / 4 * 4, decoded);
+    }
+
+    fn end_group(&mut self, decoded: &mut Vec<u8>) {
+        self.drop_invalid();
+        // One digit makes no octet.
+        self.decode(self.0.len() - usize::from(self.0.len() % 4 == 1), decoded);
+        self.0.clear();
+    }
+
+    fn drop_invalid(&mut self) {
+        // Unlike `retain` and `all`, this test is vectorized.
+        if self.0.iter().fold(false, |found, byte| found | !is_base64_digit(*byte)) {
+            self.0.retain(|byte| is_base64_digit(*byte));
         }
     }
-    *group = Base64Group { bits, count };
+
+    fn decode(&mut self, count: usize, decoded: &mut Vec<u8>) {
+        let result = BASE64.decode_vec(&self.0[..count], decoded);
+        debug_assert!(result.is_ok());
+        self.0.drain(..count);
+    }
 }
 
 fn hex(high: Option<&u8>, low: Option<&u8>) -> Option<u8> {
@@ -227,6 +243,10 @@ mod tests {
         assert_eq!(decoded(TransferEncoding::Base64, b"SGVs\r\nbG8s!IHdvcmxk\r\n"), b"Hello, world");
         assert_eq!(decoded(TransferEncoding::Base64, b"SGk=SGk="), b"HiHi");
         assert_eq!(decoded(TransferEncoding::Base64, b"SGk"), b"Hi");
+        assert_eq!(decoded(TransferEncoding::Base64, b"S=SG l\r\n==\r\nSGkhS"), b"HiHi!");
+
+        let long = decoded(TransferEncoding::Base64, "SGVs\r\nb G8s\n".repeat(5000).as_bytes());
+        assert!(long == b"Hello,".repeat(5000));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use model::{AccountState, BodyLocation, EntryId, MailboxId, Op};
 use nfs_compat::Fs;
 use store::format::convert::ConvertedFormat;
 use store::format::dbox::DboxKind;
+use store::format::maildir::HOLD;
 use store::format::{Source, examine};
 use store::paths::Home;
 
@@ -266,7 +267,14 @@ impl Owner {
             Conversion::ToObjects { .. } | Conversion::FromObjects => return Ok(BodyOutcome::Unchanged),
         };
 
-        let body = format.open_sized(mailbox, base, (header.size, header.wire_size))?;
+        let open = |mailbox| format.open_sized(mailbox, base, (header.size, header.wire_size));
+        // Looking for a removed message in a Maildir's folder would list that folder, so the hold comes first.
+        let body = match self.image.state.place_of(entry) {
+            Some(_) => open(mailbox)?,
+            None => {
+                open(HOLD).or_else(|error| if error.is_not_found() { open(mailbox) } else { Err(error) })?
+            }
+        };
         if is_in_place && body.form() == self.setup.home.storage.encoding.form() {
             return Ok(BodyOutcome::Unchanged);
         }

@@ -186,7 +186,10 @@ async fn conclude(
     mut told: Option<(SaslExchange, SaslProgress)>,
 ) -> Option<(SaslExchange, SaslProgress)> {
     let Some((exchange, SaslProgress::Finished(checked))) = &mut told else { return told };
-    tokio::time::sleep(checked.delay.min(DELAY_MAX)).await;
+    // Even a sleep of zero waits for the next tick of the timer.
+    if !checked.delay.is_zero() {
+        tokio::time::sleep(checked.delay.min(DELAY_MAX)).await;
+    }
 
     if let LoginOutcome::Ok(record) = &checked.outcome {
         let facts = *exchange.facts();

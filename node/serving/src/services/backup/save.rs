@@ -192,14 +192,12 @@ impl CapturedAccount {
         caller: &Weak<()>,
     ) -> backup::Result<SavedAccount> {
         let state = &self.capture.state;
-        let mut entries = Vec::with_capacity(state.entry_count());
-        let mut bodies = Vec::with_capacity(state.entry_count());
-        for (id, entry) in state.entries() {
-            if state.place_of(id).is_some() || self.capture.kept.contains(&id) {
-                entries.push(id);
-                bodies.push(ListedBody::of(entry.header()));
-            }
-        }
+        let mut saved: Vec<_> = state.entries().collect();
+        saved.retain(|(id, _)| state.place_of(*id).is_some() || self.capture.kept.contains(id));
+        // A restore reads in this order, and so decompresses each block once.
+        saved.sort_by_cached_key(|(id, _)| state.place_of(*id).map(|place| (place.mailbox, place.uid)));
+        let (entries, bodies): (Vec<_>, Vec<_>) =
+            saved.into_iter().map(|(id, entry)| (id, ListedBody::of(entry.header()))).unzip();
 
         let request = SaveRequest {
             time_us: self.time_us,

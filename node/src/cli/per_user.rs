@@ -68,8 +68,12 @@ impl MergedOutput {
 
     /// Prints an entry of the JSON array or object, on a new line.
     pub(crate) async fn entry(&self, entry: &str) -> Result<(), AdminError> {
-        let text = self.merger.lock().entry(entry);
-        self.print(text).await
+        self.print(self.format_entry(entry)).await
+    }
+
+    /// The text that [`Self::entry`] prints. The caller must print it before any other.
+    pub(crate) fn format_entry(&self, entry: &str) -> String {
+        self.merger.lock().entry(entry)
     }
 
     /// Passes on the output of a step that runs on `node`.

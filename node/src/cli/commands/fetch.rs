@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use account::snapshot::uidl::UidlFormat;
-use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::admin::AdminError;
@@ -24,6 +24,8 @@ use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
+
+const UNSENT_BYTES_MAX: usize = 64 << 10;
 
 /// Print fields of messages
 #[derive(Debug, Args)]
@@ -74,7 +76,8 @@ pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, Adm
     let uidl = Arc::new(UidlFormat::read(&context.running.config.quirks.pop3_uidl_format));
     let shape = if layout == Layout::Json { OutputShape::List } else { OutputShape::Plain };
     let merged = MergedOutput::new(context, shape);
-    let printer = Arc::new(Printer { out: context.blocking(), merged, layout, fields: wanted, uidl });
+    let unsent = Mutex::default();
+    let printer = Arc::new(Printer { out: context.blocking(), merged, unsent, layout, fields: wanted, uidl });
 
     let step = |record| {
         let typed = typed.clone();
@@ -83,7 +86,10 @@ pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, Adm
             let one = context.open(&record).await?;
             let mailboxes =
                 if args.expunged { expunged(context, &one).await? } else { current_mailboxes(&one)? };
-            let task = move || fetch(&one, &mailboxes, &typed, &printer);
+            let task = move || {
+                let fetched = fetch(&one, &mailboxes, &typed, &printer);
+                printer.flush().and(fetched)
+            };
             context.running.services.threads.run(Whose::Node, IoClass::Command, task).await?
         }
         .boxed()
@@ -132,6 +138,8 @@ fn fetch(
 struct Printer {
     out: BlockingOutput,
     merged: MergedOutput,
+    /// Sending wakes other threads, so it is done in large pieces.
+    unsent: Mutex<Vec<u8>>,
     layout: Layout,
     fields: Vec<(String, Field)>,
     /// The configured POP3 UIDL format.
@@ -139,8 +147,21 @@ struct Printer {
 }
 
 impl Printer {
-    fn print(&self, text: impl Into<Bytes>) -> Result<(), AdminError> {
+    fn print(&self, text: impl AsRef<[u8]>) -> Result<(), AdminError> {
+        let mut unsent = self.unsent.lock();
+        unsent.extend_from_slice(text.as_ref());
+        let is_full = unsent.len() >= UNSENT_BYTES_MAX;
+        drop(unsent);
+        if is_full { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&self) -> Result<(), AdminError> {
+        let text = std::mem::take(&mut *self.unsent.lock());
         self.out.wait(self.merged.print(text))
+    }
+
+    fn has_printed(&self) -> bool {
+        self.merged.has_printed() || !self.unsent.lock().is_empty()
     }
 
     fn message(&self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), AdminError> {
@@ -153,7 +174,7 @@ impl Printer {
                 self.print(format!("{line}\n"))?;
             }
             Layout::Tab => {
-                if !self.merged.has_printed() {
+                if !self.has_printed() {
                     let names: Vec<_> = self.fields.iter().map(|(name, _)| name.as_str()).collect();
                     self.print(format!("{}\n", names.join("\t")))?;
                 }
@@ -175,14 +196,14 @@ impl Printer {
                     object.insert(name.clone(), value);
                 }
 
-                self.out.wait(self.merged.entry(&format!("  {}", serde_json::Value::Object(object))))?;
+                self.print(self.merged.format_entry(&format!("  {}", serde_json::Value::Object(object))))?;
             }
         }
         Ok(())
     }
 
     fn pager(&self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), AdminError> {
-        if self.merged.has_printed() {
+        if self.has_printed() {
             self.print("\u{c}\n")?;
         }
         for ((name, _), value) in self.fields.iter().zip(values) {

@@ -212,9 +212,10 @@ fn a_copy_uses_a_further_volume_only_if_that_was_copied_too() {
     let mut live = Node::start();
     live.set_users(mounts.user(ADA, "v/ada") + &format!("{GRACE}:{{PLAIN}}secret\n"));
     save(&live, ADA, "one");
+    let probe = format!("v/.roost-volume/probe-1-{}", store::location::claim_name(mounts.path("v").as_ref()));
     eventually("the volume is probed", || {
         live.roost(&["volume", "list"]).ok();
-        mounts.has("v/.roost-volume/probe-1").then_some(())
+        mounts.has(&probe).then_some(())
     });
 
     let mut copy = copy_of(&mut live);

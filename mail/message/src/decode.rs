@@ -69,9 +69,11 @@ impl TransferEncoding {
                 .or_else(|| memchr::memrchr(b'=', input).filter(|at| at + ESCAPE_BYTES_MAX >= input.len())),
             Self::Base64 => {
                 let start = memchr::memrchr(b'=', input).unwrap_or(0);
+                // Only the remainder counts, so a sum of bytes will do, which is vectorized.
+                let add = |sum: u8, byte: &u8| sum.wrapping_add(is_base64_digit(*byte).into());
+                let incomplete = input[start..].iter().fold(0, add) % 4;
                 let digits = (start..input.len()).filter(|at| is_base64_digit(input[*at]));
-                let incomplete = digits.clone().count() % 4;
-                digits.rev().take(incomplete).last()
+                digits.rev().take(incomplete.into()).last()
             }
         };
         len.filter(|len| *len > 0).unwrap_or(input.len())

@@ -492,14 +492,18 @@ impl LoadedAccount {
         mark: Mark,
         newest: Option<journal::SegmentName>,
     ) -> Result<Self, OpenError> {
-        let clean_close = pin.and_then(|_| clean_close::read(setup, entries, &mark));
+        let mut healed = Vec::new();
+        let loaded = pin.map(|pin| load_paged(setup, pin, &mut healed)).transpose()?.flatten();
+
+        let has_renames = loaded.as_ref().is_some_and(|image| image.writeback.has_saved_renames);
+        let may_owe_work = pin.is_some() && (has_renames || !entries.is_empty());
+        let clean_close = may_owe_work.then(|| clean_close::read(setup, entries, &mark)).flatten();
         let is_settled = clean_close.as_ref().is_some_and(|clean_close| clean_close.lsn() == mark.lsn);
         let clean_close_hash = clean_close.as_ref().and_then(CleanClose::hash);
 
-        let mut healed = Vec::new();
         let (image, records_since_checkpoint) = match pin {
             None => (apply_entries(AccountImage::new(setup.account, setup.site), entries)?, mark.lsn),
-            Some(pin) => match load_paged(setup, pin, &mut healed)? {
+            Some(pin) => match loaded {
                 Some(mut image) => {
                     let paid = clean_close.as_ref().map_or(0, CleanClose::lsn);
                     let (paid, owed) = entries.split_at(entries.partition_point(|entry| entry.lsn <= paid));

@@ -42,6 +42,11 @@ const REFERENCE_PREFIX: &str = "in ";
 /// root, and this prefix lets them find these files too.
 pub(crate) const HOME_PREFIX: &str = "../";
 
+/// Whether the base encodes a position. Such a message has no file name that shows its flags.
+pub fn is_reference(base: &str) -> bool {
+    base.starts_with(REFERENCE_PREFIX)
+}
+
 pub struct AdoptedStore {
     ours: Maildir,
     fs: Arc<dyn Fs>,
@@ -367,7 +372,7 @@ impl BodyStore for AdoptedStore {
 
 impl ExternalChanges for AdoptedStore {
     fn is_listed(&self, base: &str) -> bool {
-        !base.starts_with(REFERENCE_PREFIX) && self.former.as_ref().is_none_or(|former| !former.has_maildir())
+        !is_reference(base) && self.former.as_ref().is_none_or(|former| !former.has_maildir())
     }
 
     fn write_flags(

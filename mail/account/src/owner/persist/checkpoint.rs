@@ -101,6 +101,7 @@ impl Owner {
             self.log.checkpoint(NewCheckpoint { payload: &payload, depends_on: &files, bears }, next)?;
 
         self.image.kept.needs_checkpoint = false;
+        self.image.writeback.note_saved();
         if bears && let Some(file) = written {
             depends_on.push(CheckpointLink { file, entries });
             self.image.links = depends_on;

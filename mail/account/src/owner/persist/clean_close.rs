@@ -53,9 +53,9 @@ fn options() -> impl Options {
     bincode::DefaultOptions::new()
 }
 
-/// Reads the clean-close file, if its mark is among `records`, which end at `end`.
+/// Reads the clean-close file, if its mark is `end`, or is among `records`, which end there.
 pub(crate) fn read(setup: &Setup, records: &[Entry], end: &Mark) -> Option<CleanClose> {
-    let first = records.first()?.lsn;
+    let first = records.first().map_or(end.lsn, |record| record.lsn);
     let journal = setup.home.journal();
     let bytes = setup.fs.read(&journal.with_file_name(FILE), BYTES_MAX).ok()?;
     let parts = bytes.split_first_chunk::<HASH_BYTES>().filter(|(hash, text)| **hash == hash_of(text));
@@ -116,7 +116,10 @@ impl Owner {
 
         let path = self.setup.home.journal().with_file_name(FILE);
         match replace_unsynced(&*self.setup.fs, &path, &[&hash_of(&text)[..], &text].concat()) {
-            Ok(()) => self.rest.clean_close_hash = Some(hash),
+            Ok(()) => {
+                self.rest.clean_close_hash = Some(hash);
+                self.image.writeback.note_saved();
+            }
             Err(error) => {
                 tracing::debug!(account = %self.setup.account, %error, "cannot record a clean close; the next owner will repeat the write-back");
             }

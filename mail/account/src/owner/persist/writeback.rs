@@ -199,12 +199,11 @@ impl Owner {
 
         let failed = |what: String| Refused::NotStored(what);
         self.write_lists().map_err(|error| failed(error.to_string()))?;
-        if self.log.records_since_checkpoint() > 0 {
-            if with_checkpoint {
-                self.checkpoint(now)?;
-            } else {
-                self.write_clean_close(now);
-            }
+        let has_records = self.log.records_since_checkpoint() > 0;
+        if has_records && with_checkpoint {
+            self.checkpoint(now)?;
+        } else if has_records || self.image.writeback.has_saved_renames {
+            self.write_clean_close(now);
         }
         Ok(Reply::Done)
     }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use model::{AccountState, EntryId, Epoch, Keyword, MailboxId, ModSeq, Stamp, SystemFlags, Uid};
 use serde::{Deserialize, Serialize};
+use store::format::adopted::is_reference;
 
 use crate::snapshot::MessageView;
 
@@ -125,6 +126,8 @@ pub(crate) struct WritebackQueue {
     behind: BTreeMap<EntryId, OutdatedName>,
     /// Entries whose file must be renamed, ordered by the time of their last change.
     unwritten: BTreeSet<(u64, EntryId)>,
+    /// True if the queue that the next owner would load has renames to do.
+    pub(crate) has_saved_renames: bool,
     /// Mailboxes whose `dovecot-uidlist` is out of date.
     pub(crate) lists: BTreeSet<MailboxId>,
     /// The UID lists that lack at most new lines at their end.
@@ -159,6 +162,7 @@ impl Default for WritebackQueue {
             oldest: Epoch::from_u64(0),
             behind: BTreeMap::new(),
             unwritten: BTreeSet::new(),
+            has_saved_renames: false,
             lists: BTreeSet::new(),
             list_ends: BTreeMap::new(),
             subscriptions: false,
@@ -171,9 +175,11 @@ impl WritebackQueue {
     pub(crate) fn load(saved: SavedWriteback) -> Self {
         let SavedWriteback { behind, lists, subscriptions, departed } = saved;
         let unwritten = behind.iter().filter(|(_, behind)| behind.unwritten);
-        let unwritten = unwritten.map(|(entry, behind)| (behind.changed_unix_us, *entry)).collect();
+        let unwritten: BTreeSet<_> =
+            unwritten.map(|(entry, behind)| (behind.changed_unix_us, *entry)).collect();
+        let has_saved_renames = !unwritten.is_empty();
         let departed = departed.into_iter().collect();
-        Self { behind, unwritten, lists, subscriptions, departed, ..Self::default() }
+        Self { behind, unwritten, has_saved_renames, lists, subscriptions, departed, ..Self::default() }
     }
 
     /// Replaces the queue that replay built with the one saved at a clean close. The rest of the work is
@@ -204,8 +210,17 @@ impl WritebackQueue {
         SavedWriteback { behind: self.behind.clone(), lists, subscriptions, departed }
     }
 
+    /// Call it when the result of [`Self::save`] is on the volume.
+    pub(crate) fn note_saved(&mut self) {
+        self.has_saved_renames = !self.unwritten.is_empty();
+    }
+
     /// Queues a rename after a flag change. `old` is the message before the change.
     pub(crate) fn flags_changed(&mut self, entry: EntryId, old: &MessageView, modseq: ModSeq) {
+        if is_reference(&old.base) {
+            return;
+        }
+
         self.queue_rename(entry);
         let Some(behind) = self.behind.get_mut(&entry) else { return };
         let changed_unix_us = Stamp::from_u64(modseq.0).unix_ms() * 1000;

@@ -27,7 +27,10 @@ struct TracedAccount {
 impl TracedAccount {
     /// Creates an account with `count` messages in INBOX, and warms it up with each kind of request.
     fn with_messages(count: usize) -> Self {
-        let mut world = World::new(Volume::Shared);
+        Self::on(World::new(Volume::Shared), count)
+    }
+
+    fn on(mut world: World, count: usize) -> Self {
         let owner = world.open();
         let operations = Arc::<Mutex<Vec<Operation>>>::default();
         let hearing = Arc::clone(&operations);
@@ -170,5 +173,33 @@ fn only_a_store_that_other_programs_write_to_needs_rescans() {
         let request = world.append("INBOX", &["mail"]);
         world.run(&mut owner, request);
         assert_eq!([owner.needs_rescans(), world.open().needs_rescans()], [is_needed; 2], "{kind:?}");
+    }
+}
+
+#[test]
+fn renames_that_followed_the_last_checkpoint_are_not_repeated_at_the_next_open() {
+    for volume in [Volume::Private, Volume::Shared] {
+        let mut traced = TracedAccount::on(World::new(volume), 30);
+        traced.flag(&Vec::from_iter(2..=31), "\\Flagged");
+        traced.owner.checkpoint(traced.world.now).unwrap();
+        traced.tick();
+        traced.owner.close(traced.world.now);
+        let before = picture(&traced.owner);
+
+        for _ in 0..2 {
+            traced.owner = traced.world.open();
+            assert_eq!(traced.owner.image.writeback.oldest_rename(), None);
+            assert_eq!(picture(&traced.owner), before);
+            traced.owner.close(traced.world.now);
+        }
+    }
+}
+
+#[test]
+fn a_flag_change_in_a_dbox_leaves_no_rename_to_do() {
+    for kind in [StoreKind::Mdbox, StoreKind::Sdbox] {
+        let mut traced = TracedAccount::on(World { kind, ..World::new(Volume::Shared) }, 3);
+        traced.flag(&[2, 3], "\\Flagged");
+        assert_eq!(traced.owner.image.writeback.oldest_rename(), None, "{kind:?}");
     }
 }

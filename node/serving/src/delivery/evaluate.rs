@@ -1,8 +1,7 @@
 //! Evaluates Sieve scripts for one message against a snapshot of the account.
 
-use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use account::Snapshot;
 use account::access::Sharing;
@@ -11,7 +10,6 @@ use codec::imap::MailboxNaming;
 use message::{header, wire};
 use model::name::SEPARATOR;
 use model::{MailboxName, SpecialUse};
-use parking_lot::Mutex;
 use session::Envelope;
 use sieve::{
     Account, Action, Delivery, ImapEvent, Mail, Outcome, ProgramCall, ProgramResult, RunOptions, Script,
@@ -20,64 +18,13 @@ use store::spool::Spooled;
 
 use super::global_scripts::{GlobalScript, GlobalScripts};
 use super::progress::{HistoryClaims, StepKeys};
+use super::script_cache::ScriptCache;
 use crate::relay::outgoing::REDIRECT_FIELD;
 
 /// Size of one read from the spool.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Maximum header size visible to scripts.
 const HEADER_BYTES_MAX: usize = 1 << 20;
-/// Maximum total source size of the cached scripts.
-const COMPILED_BYTES_MAX: usize = 16 << 20;
-/// Maximum memory for the regular expressions of the cached scripts.
-const REGEX_BYTES_MAX: usize = 256 << 20;
-
-/// Cache of compiled scripts, keyed by source text and by whether they are the operator's.
-pub(super) struct ScriptCache {
-    state: Mutex<ScriptCacheState>,
-    pub(super) user_extensions: Arc<[String]>,
-}
-
-/// A script's text, and whether it is the operator's.
-type ScriptKey = (Arc<[u8]>, bool);
-
-#[derive(Default)]
-struct ScriptCacheState {
-    scripts: HashMap<ScriptKey, Arc<OnceLock<Result<Script, String>>>>,
-    bytes: usize,
-    regex_bytes: usize,
-}
-
-impl ScriptCache {
-    pub(super) fn new(user_extensions: &[String]) -> Self {
-        Self { state: Mutex::default(), user_extensions: user_extensions.into() }
-    }
-
-    /// Fails with the script's first error. Deliveries that need the same script at once share one compilation.
-    pub(super) fn get(&self, text: &Arc<[u8]>, is_trusted: bool) -> Result<Script, String> {
-        let key = (Arc::clone(text), is_trusted);
-        let entry = Arc::clone(self.state.lock().scripts.entry(key.clone()).or_default());
-        let compile = || {
-            let script = if is_trusted {
-                sieve::check_trusted(text)
-            } else {
-                sieve::check_with(text, &self.user_extensions)
-            };
-            let regex_bytes = script.as_ref().map_or(0, Script::regex_bytes);
-
-            let mut known = self.state.lock();
-            if known.bytes + text.len() > COMPILED_BYTES_MAX
-                || known.regex_bytes + regex_bytes > REGEX_BYTES_MAX
-            {
-                *known = ScriptCacheState::default();
-            }
-            known.scripts.insert(key, Arc::clone(&entry));
-            known.bytes += text.len();
-            known.regex_bytes += regex_bytes;
-            script.map_err(|errors| errors.iter().next().map(ToString::to_string).unwrap_or_default())
-        };
-        entry.get_or_init(compile).clone()
-    }
-}
 
 /// An entry in the sequence of scripts for a message.
 #[derive(Clone)]

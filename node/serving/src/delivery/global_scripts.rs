@@ -16,7 +16,7 @@ use nfs_compat::{EntryKind, ErrorKind, Fs};
 use parking_lot::Mutex;
 use sieve::Script;
 
-use super::evaluate::ScriptCache;
+use super::script_cache::ScriptCache;
 
 /// File name suffix of the scripts in `sieve.global`.
 const ENDING: &str = ".sieve";

@@ -23,6 +23,7 @@ pub(crate) mod progress;
 mod report;
 pub mod rules;
 pub mod run_scripts;
+mod script_cache;
 mod shared_mailbox;
 
 use std::sync::{Arc, Weak};
@@ -53,10 +54,11 @@ use crate::telemetry::deferrals::ClientOutcome;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use edit_header::EditedCopies;
-use evaluate::{ScriptCache, ScriptStep, ScriptWarning, SieveEvaluation};
+use evaluate::{ScriptStep, ScriptWarning, SieveEvaluation};
 use log_limit::SieveLogLimiter;
 use progress::{HistoryClaims, StepKeys, done, forgotten};
 use rules::DeliveryRules;
+use script_cache::ScriptCache;
 
 pub use report::DeliveryReport;
 pub(crate) use shared_mailbox::OtherAccounts;

@@ -18,6 +18,7 @@ mod compare_modes;
 mod compare_nfs;
 mod compare_sites;
 mod database_logins;
+mod features;
 mod figure;
 mod growth;
 mod isolation;
@@ -158,6 +159,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let stores = Stores::open(&arguments.data)?;
         return cluster::measure(stores.path(), only, arguments.rounds, arguments.messages);
     }
+    if only.starts_with(features::NAME) {
+        return features::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages);
+    }
     if only == isolation::NAME {
         return isolation::measure(Stores::open(&arguments.data)?.path());
     }
@@ -263,6 +267,7 @@ fn compare(arguments: &Arguments, only: &str, scale: Scale) -> anyhow::Result<()
 
 fn list_loads(scale: Scale) {
     ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
+    println!("{:<18} {}", features::NAME, features::ABOUT);
     println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
     println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
     println!("{:<18} {}", attachments::NAME, attachments::ABOUT);

@@ -63,6 +63,22 @@ fn a_growth_load_is_measured_at_two_sizes() -> anyhow::Result<()> {
 
 #[test]
 #[ignore = "qualify: a long test of the benchmark"]
+fn a_feature_is_measured_at_both_servers_in_both_formats() -> anyhow::Result<()> {
+    if let Some(why) = Kind::Roost.missing().or_else(|| Kind::Dovecot.missing()) {
+        testkit::skip(&why);
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    std::fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+    let mut command = Command::new(env!("CARGO_BIN_EXE_bench"));
+    command.args(["--messages", "20", "--only", "features-sort", "--data"]).arg(dir.path().join("data"));
+    let output = command.output()?;
+    assert_eq!(String::from_utf8_lossy(&output.stdout).matches("| IMAP SORT |").count(), 2, "{output:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "qualify: a long test of the benchmark"]
 fn a_mailbox_in_an_mdbox_is_measured_at_both_servers() -> anyhow::Result<()> {
     let steps = ["restart to SELECT", "FETCH ENVELOPE, cold", "THREAD, warm"];
     measure("mailbox-mdbox", &steps)

@@ -78,15 +78,21 @@ ip address add 10.9.9.9/8 dev switch
 mkdir -p /run/clients/ada
 touch /run/clients/acknowledged /run/clients/uidls
 
+# talk ADDRESS PORT: sends its input after the greeting, and prints the replies.
+talk() {
+    bash -c "exec 3<> /dev/tcp/$1/$2 && read -r _ <&3 && cat >&3 && cat <&3" 2> /dev/null
+}
+
 # deliver ADDRESS USER SUBJECT
 deliver() {
     printf '%s\r\n' 'LHLO mx' 'MAIL FROM:<>' "RCPT TO:<$2@example.org>" DATA "Subject: $3" '' Hello . QUIT |
-        bash -c "exec 3<> /dev/tcp/$1/24 && read -r _ <&3 && cat >&3 && cat <&3" 2> /dev/null | grep -A1 '^354' | grep -q '^250'
+        talk $1 24 | grep -A1 '^354' | grep -q '^250'
 }
 
-# subjects ADDRESS USER
+# subjects ADDRESS USER. curl would stop at about 80 lines, which it takes for an oversized header.
 subjects() {
-    curl --silent --user $2@example.org:secret imap://$1/INBOX --request 'FETCH 1:* ENVELOPE' | grep -o '"m[0-9]*"' | sort
+    printf '%s\r\n' "a LOGIN $2@example.org secret" 'b SELECT INBOX' 'c FETCH 1:* ENVELOPE' 'd LOGOUT' |
+        talk $1 143 | grep -o '"m[0-9]*"' | sort
 }
 
 # has_count ADDRESS USER COUNT

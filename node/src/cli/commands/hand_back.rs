@@ -170,7 +170,7 @@ async fn finish_earlier(
     had_mail: bool,
 ) -> Result<(String, Value), AdminError> {
     let look = |account: &Account| {
-        let is_installed = account.files().install_handover()?;
+        let is_installed = account.files().install_handover()?.is_some();
         let store = account.files().dovecot_store(&Home::recognise(&*account.fs, account.home())?)?;
         let Some(store) = store else { return Ok((is_installed, None)) };
         let found = store::dovecot::Location::recognise(&*account.fs, &store.at.root)?;
@@ -229,7 +229,10 @@ async fn try_hand_back(
 
     let again = |error: AdminError| AdminError::new(error.kind, format!("{error}; repeat the command"));
     let handed_back = hand_back.finish().await.map_err(again)?;
-    if !on_files(context, &account, |account| Ok(account.files().install_handover()?)).await.map_err(again)? {
+    if !on_files(context, &account, |account| Ok(account.files().install_handover()?.is_some()))
+        .await
+        .map_err(again)?
+    {
         return Err(AdminError::try_again("the account was adopted again before its export was in place"));
     }
 

@@ -7,7 +7,7 @@ use crate::backup::fixture::shell;
 use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, eventually, has_root};
 use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::old_server::{Dovecot, Session, account};
-use crate::fixtures::pair::{Pair, pair};
+use crate::fixtures::pair::{Pair, addresses, pair, pki, start_sites};
 use crate::fixtures::traced::{Traced, is_possible};
 
 const ALL_IN_PLACE: &[&str] = &["release", "-A", "--hand-back"];
@@ -131,24 +131,36 @@ fn one_refusal_stops_no_other_user_and_fails_the_command() {
 
 #[test]
 fn the_second_site_follows_a_hand_back_in_place_and_gets_the_account_again() {
-    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    fill(&a);
-    b.deliver_to(ADA, "there");
+    for format in ["maildir", "mdbox"] {
+        let pki = pki(&["a", "b"]);
+        let addresses = addresses::<2>();
+        let [mut a, b] = [0, 1].map(|own| Node::prepare().with_site(pki.path(), own, &addresses, ("", "")));
+        let mut b = b.with_mail(&format!("format = \"{format}\""));
+        start_sites([&mut a, &mut b]);
 
-    a.roost(ALL_IN_PLACE).ok();
-    assert!(b.deliver_to(ADA, "early").starts_with('4'));
-    assert!(b.roost(&["release", ADA, "--hand-back"]).ok().contains("handed back already"));
+        fill(&a);
+        b.deliver_to(ADA, "there");
+        let before = account(&a.imap());
 
-    // The export at site b is never used, so it must not bring back what Dovecot expunges at site a.
-    shell(&a, &format!("grep -rl '^Subject: there' {HOME} | xargs rm"));
+        a.roost(ALL_IN_PLACE).ok();
+        assert!(b.deliver_to(ADA, "early").starts_with('4'));
+        assert!(b.roost(&["release", ADA, "--hand-back"]).ok().contains("handed back already"));
 
-    a.roost(&["adopt", "-A"]).ok();
-    eventually("the delivery", || b.deliver_to(ADA, "after").starts_with("250").then_some(()));
-    for site in [&a, &b] {
-        eventually("the new message", || {
-            site.inbox_subjects(ADA).contains(&"after".to_owned()).then_some(())
-        });
-        assert!(site.inbox_count(ADA) == 2 && !site.inbox_subjects(ADA).contains(&"there".to_owned()));
+        // The export at site b is never used, so it must not bring back what Dovecot expunges at site a.
+        shell(&a, &format!("grep -rlE '^Subject: (there|filed)' {HOME} | xargs rm"));
+
+        a.roost(&["adopt", "-A"]).ok();
+        eventually("the delivery", || b.deliver_to(ADA, "after").starts_with("250").then_some(()));
+        for site in [&a, &b] {
+            eventually("the new message", || {
+                site.inbox_subjects(ADA).contains(&"after".to_owned()).then_some(())
+            });
+            assert!(site.inbox_count(ADA) == 2 && !site.inbox_subjects(ADA).contains(&"there".to_owned()));
+
+            let after = account(&site.imap());
+            assert_eq!(after["INBOX"].uid_validity, before["INBOX"].uid_validity);
+            assert!(after["Work"].messages.is_empty(), "{format}");
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! If no Dovecot ever opens that export, it misses what users do at the other server. Its adoption would bring expunged
 //! mail back, so it is set aside once another site has adopted the account again.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,9 +11,9 @@ use account::reader::Reader;
 use account::{MessageView, Owner};
 use anyhow::{Context as _, ensure};
 use backup::AccountKey;
-use catalog::Entry;
+use catalog::{Entry, coding};
 use model::{MailboxId, MailboxName};
-use nfs_compat::{EntryKind, IfPresent as _, Metadata, publish};
+use nfs_compat::{EntryKind, Error, IfPresent as _, Metadata, publish};
 use store::destroy::DELETED_PREFIX;
 use store::dovecot::Guids;
 use store::paths::Home;
@@ -23,12 +24,12 @@ use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::account_files::AccountFiles;
 use crate::accounts::homes::other_server::export::{ReleaseBodies, ReleasedBody, write_contents};
-use crate::accounts::homes::other_server::handover::{Staging, superseded};
+use crate::accounts::homes::other_server::handover::Staging;
 use crate::accounts::homes::owners;
 use crate::time;
 use crate::volume::tree_copy;
 
-/// An empty file in the home, which is newer than the export.
+/// A file in the home, which is newer than the export and lists what that has put into the store's root.
 const EXPORTED: &str = "roost-exported";
 
 struct OwnBodies(Reader);
@@ -100,10 +101,10 @@ impl Removal<'_> {
 
     /// Call it when the removal is finished.
     pub(super) fn install_own_copy(&self) -> nfs_compat::Result<()> {
-        if self.exported_files().install_handover()? {
-            publish(&*self.account.fs, self.account.home(), EXPORTED, b"")?;
-        }
-        Ok(())
+        let Some(installed) = self.exported_files().install_handover()? else { return Ok(()) };
+        let home = self.account.home();
+        let note = coding::encode(&installed).map_err(|error| Error::new("write", home, error))?;
+        publish(&*self.account.fs, home, EXPORTED, &note)
     }
 }
 
@@ -124,7 +125,9 @@ impl Account {
         {
             let places = [Some(&store.at.root), store.index.as_ref(), store.control.as_ref()];
             if !places.into_iter().flatten().any(|place| self.may_have_changed(place, exported)) {
-                let paths = superseded(fs, &store, &self.files().nested_folders(&store)?)?;
+                let names: Vec<OsString> = coding::decode(&fs.read(&note, u64::MAX)?)
+                    .map_err(|error| Error::new("read", &note, std::io::Error::other(error)))?;
+                let paths: Vec<_> = names.iter().map(|name| store.at.root.join(name)).collect();
                 self.keep_for_hold(
                     AccountKey { id: self.id, generation: hand_back.of },
                     &store.at.root,

@@ -15,6 +15,7 @@
 //! - The store's directory stays, with all in it that the account does not serve.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use catalog::{AccountRecord, Generation, coding};
@@ -147,10 +148,7 @@ impl AccountFiles<'_> {
     }
 
     /// The directories of the top folders, if the store is a Maildir with `LAYOUT=fs`.
-    pub(in crate::accounts) fn nested_folders(
-        &self,
-        store: &DovecotStore,
-    ) -> std::result::Result<BTreeSet<String>, AccountError> {
+    fn nested_folders(&self, store: &DovecotStore) -> std::result::Result<BTreeSet<String>, AccountError> {
         if (store.at.kind, store.at.layout) != (StoreKind::Maildir, Layout::Directories) {
             return Ok(BTreeSet::new());
         }
@@ -255,17 +253,18 @@ impl AccountFiles<'_> {
         Ok(())
     }
 
-    /// Moves the export of a user who was handed back into place. Returns false if none was waiting.
-    pub fn install_handover(&self) -> Result<bool> {
+    /// Moves the export of a user who was handed back into place. Returns what it has moved into the store's root, or
+    /// `None` if no export was waiting.
+    pub fn install_handover(&self) -> Result<Option<Vec<OsString>>> {
         let entry = self.shared.directory.catalog.read().entry(self.key);
         if !entry.record.is_handed_back() || entry.is_deletion_pending() {
-            return Ok(false);
+            return Ok(None);
         }
-        let Some(handover) = self.recorded_handover(&entry.record)? else { return Ok(false) };
+        let Some(handover) = self.recorded_handover(&entry.record)? else { return Ok(None) };
 
-        handover.install(&**self.fs)?;
+        let installed = handover.install(&**self.fs)?;
         self.end_handover(&handover)?;
-        Ok(true)
+        Ok(Some(installed))
     }
 }
 
@@ -314,10 +313,10 @@ impl Handover {
         Ok(())
     }
 
-    fn install(&self, fs: &dyn Fs) -> Result<()> {
+    fn install(&self, fs: &dyn Fs) -> Result<Vec<OsString>> {
         let export = self.staging.join(STORE);
         fs.revalidate(&export)?;
-        let waiting = fs.read_dir(&export)?;
+        let waiting: Vec<_> = fs.read_dir(&export)?.into_iter().map(|entry| entry.name).collect();
         fs.create_dir_all(&self.root)?;
 
         for file in &self.outdated {
@@ -332,19 +331,16 @@ impl Handover {
         }
         self.scripts.install(fs, &self.staging.join(SCRIPTS))?;
 
-        for entry in waiting {
-            merge(fs, &export.join(&entry.name), &self.root.join(&entry.name))?;
+        for name in &waiting {
+            merge(fs, &export.join(name), &self.root.join(name))?;
         }
-        fs.sync_dir(&self.root)
+        fs.sync_dir(&self.root)?;
+        Ok(waiting)
     }
 }
 
 /// The entries of the root that belong to the mailboxes. `folders` are those of a Maildir with `LAYOUT=fs`.
-pub(in crate::accounts) fn superseded(
-    fs: &dyn Fs,
-    store: &DovecotStore,
-    folders: &BTreeSet<String>,
-) -> Result<Vec<PathBuf>> {
+fn superseded(fs: &dyn Fs, store: &DovecotStore, folders: &BTreeSet<String>) -> Result<Vec<PathBuf>> {
     let root = &store.at.root;
     let kinds = [Some(store.at.kind), Location::recognise(fs, root)?.map(|found| found.kind)];
     let is_maildir = kinds.contains(&Some(StoreKind::Maildir));

@@ -77,13 +77,12 @@ impl Owner {
         }
 
         let former = legacy.uid_validity.and_then(UidValidity::new);
-        let id = match former.filter(|_| self.may_hold_back_numbers() && self.has_no_files(found)) {
-            Some(uid_validity) => self.claim_empty(
-                now,
-                found,
-                SourceUids { uid_validity, uid_next: legacy.uid_next.unwrap_or(0) },
-            )?,
-            None => self.claim_found(now, found, former)?,
+        let id = if self.may_hold_back_numbers() && self.has_no_files(found) {
+            let uid_validity = former.map_or_else(|| self.new_uid_validity(now.unix_s()), Ok)?;
+            let uid_next = legacy.uid_next.filter(|_| former.is_some()).unwrap_or(0);
+            self.claim_empty(now, found, SourceUids { uid_validity, uid_next })?
+        } else {
+            self.claim_found(now, found, former)?
         };
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;

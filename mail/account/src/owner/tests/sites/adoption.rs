@@ -162,6 +162,8 @@ fn a_late_adoption_does_not_undo_a_rename() {
 
 /// The UIDVALIDITY and the UIDs of a site's INBOX. Each site has an equal Sent, and an equal empty Drafts.
 type Inbox = (u32, &'static [u32]);
+/// In place of a UIDVALIDITY.
+const NEVER_OPENED: u32 = 0;
 
 /// Returns the result of each order of events, with all that either site has reported.
 fn first_merges(inboxes: [Inbox; 2]) -> Vec<(Picture, Vec<String>)> {
@@ -185,7 +187,9 @@ fn first_merges(inboxes: [Inbox; 2]) -> Vec<(Picture, Vec<String>)> {
                     put(&site.world, &format!("{folder}cur/{uid}.old:2,"), &wire(&format!("m{uid}")));
                     list += &format!("{uid} :{uid}.old\n");
                 }
-                put(&site.world, &format!("{folder}dovecot-uidlist"), &list);
+                if uid_validity != NEVER_OPENED {
+                    put(&site.world, &format!("{folder}dovecot-uidlist"), &list);
+                }
             }
         }
 
@@ -221,7 +225,8 @@ fn first_merges(inboxes: [Inbox; 2]) -> Vec<(Picture, Vec<String>)> {
 
 #[test]
 fn an_empty_mailbox_takes_the_numbers_of_the_full_one() {
-    for (both, lines) in first_merges([(1_700_000_000, &[1, 3, 7]), (1_700_000_900, &[])]) {
+    let merges = [1_700_000_900, NEVER_OPENED].map(|empty| first_merges([(1_000, &[1, 3, 7]), (empty, &[])]));
+    for (both, lines) in merges.into_iter().flatten() {
         assert_eq!(both.texts("INBOX"), [(1, "m1"), (3, "m3"), (7, "m7")]);
         assert!(matches!(&lines[..], [line] if line.contains("site 0 had 3 messages")), "{lines:?}");
     }

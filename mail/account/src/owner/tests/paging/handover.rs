@@ -94,18 +94,18 @@ fn each_owner_packs_its_changed_pages_and_old_packs_are_removed() {
         packs(world).iter().map(|pack| volume.metadata(pack).unwrap().length).collect::<Vec<_>>()
     };
     let (whole, mut short) = (lengths(&world).iter().sum::<u64>(), 0);
-    for round in 1..=40 {
+    for round in 1..=80 {
         let mut owner = None;
         assert_eq!(reads(&volume, || owner = Some(world.open()))[0], 0, "{round}");
         let mut owner = owner.unwrap();
-        flag(&mut world, &mut owner, &[round * 30], "\\Flagged");
+        flag(&mut world, &mut owner, &[round * 15], "\\Flagged");
         world.run(&mut owner, Maintenance::Flush);
         short += u32::from(*lengths(&world).last().unwrap() < whole / 4);
         assert!(lengths(&world).iter().sum::<u64>() < 3 * whole, "{round}");
         assert_eq!(kinds(&mut owner), []);
         switch_node(&mut world);
     }
-    assert!((30..40).contains(&short), "{short}");
+    assert!((60..80).contains(&short), "{short}");
     let after = picture(&world.open());
     world.paging.messages_min = usize::MAX;
     packs(&world).iter().for_each(|pack| volume.unlink(pack).unwrap());

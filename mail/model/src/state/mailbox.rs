@@ -102,6 +102,11 @@ impl Mailbox {
         self.metadata.contains_key(key)
     }
 
+    /// When the key was last set or removed.
+    pub fn metadata_stamp(&self, key: &str) -> Option<Stamp> {
+        self.metadata.get(key).map(Lww::stamp)
+    }
+
     /// All deletions, whether in force or void.
     pub fn deletes(&self) -> impl Iterator<Item = Dot> {
         self.deletes.keys().copied()

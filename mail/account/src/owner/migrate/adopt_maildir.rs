@@ -37,6 +37,14 @@ impl Owner {
         known.is_some_and(|known| known.metadata().any(|(key, _)| key == ADOPTING_MAILBOX))
     }
 
+    /// Whether the mark is only that of a peer, which adopts its own copy. A home shows that an earlier adoption is
+    /// complete, and keeps new UIDs above the adopted ones.
+    pub(crate) fn is_adopted_again_by_peer(&self, id: MailboxId) -> bool {
+        let Some(known) = self.image.state.mailbox(id) else { return false };
+        known.metadata_stamp(ADOPTING_MAILBOX).is_some_and(|stamp| stamp.site() != self.setup.site)
+            && known.uid_validity().is_some_and(|uid_validity| known.home(uid_validity).is_some())
+    }
+
     /// Whether adoption must stop at this error and resume later. That is the case for volume errors, because
     /// a file that is read later would not get the UID that clients know. A fault in the file itself only
     /// skips that file.

@@ -108,7 +108,7 @@ impl Owner {
     pub(crate) fn writable_mailbox(&mut self, name: &MailboxName) -> Result<MailboxId, Refused> {
         let named = self.image.view_builder.named(&self.image.state, name).filter(|named| named.exists);
         let id = named.map(|named| named.id).ok_or_else(|| Refused::NoMailbox(name.clone()))?;
-        if self.is_adopting(id) {
+        if self.is_adopting(id) && !self.is_adopted_again_by_peer(id) {
             return Err(Refused::Unavailable(format!(
                 "mailbox {name} is still being adopted from the previous server"
             )));

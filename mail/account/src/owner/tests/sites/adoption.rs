@@ -249,3 +249,26 @@ fn the_first_merge_reports_only_the_mailboxes_that_differed() {
         assert!(matches!(&lines[..], [line] if line.contains("new UIDs")), "{lines:?}");
     }
 }
+
+#[test]
+fn a_site_takes_mail_while_the_records_of_a_later_adoption_arrive() {
+    let mut pair = Pair::new(Volume::Shared);
+    pair.link(false);
+    pair.b.world.later(60);
+    for site in [&mut pair.a, &mut pair.b] {
+        dovecot_store(&site.world);
+        site.owner();
+    }
+    pair.a.world.later(60);
+    let before = picture(pair.a.owner()).texts("INBOX").len();
+
+    let mut added = 0;
+    while send(&mut pair.b, &mut pair.a, 1) > 0 {
+        added += 1;
+        let request = pair.a.world.append("INBOX", &[&format!("new {added}")]);
+        pair.a.run(request);
+    }
+
+    pair.link(true);
+    assert_eq!(pair.agree().texts("INBOX").len(), before + added);
+}

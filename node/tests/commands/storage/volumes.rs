@@ -341,7 +341,7 @@ fn a_delivery_takes_no_more_file_calls_on_another_volume_than_on_the_root() {
     node.set_users(mounts.user(ADA, "v/example.org/ada") + GRACE_ON_ROOT);
     node.start_again();
 
-    let [on_volume, on_root] = [ADA, GRACE].map(|user| {
+    let calls = |user| {
         fsync_count::deliver(&node, &[user], 1);
         let traced = Traced::attach(&node, None);
         (0..20).for_each(|_| fsync_count::deliver(&node, &[user], 1));
@@ -349,7 +349,9 @@ fn a_delivery_takes_no_more_file_calls_on_another_volume_than_on_the_root() {
         shell(&node, "rm -r trace");
         trace.steps_below("/example.org/").len()
             + trace.steps_below("/spool/").iter().filter(|step| step.call != "linkat").count()
-    });
+    };
+    // A probe of the root writes to the spool, and can add its calls to any one count.
+    let [on_volume, on_root] = [ADA, GRACE].map(|user| [user; 4].map(calls).into_iter().min().unwrap());
     assert!((20..=on_root).contains(&on_volume), "{on_volume} against {on_root}");
 }
 

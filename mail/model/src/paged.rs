@@ -7,11 +7,11 @@
 //! - No page is empty. No page exceeds [`PAGE_BYTES_MAX`] unless it has a single row.
 //! - A change rewrites one page.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::compare_octets;
 use crate::packing::PackedReader;
 use crate::spill::{EvictionSweep, Extent, Page, PageRows, PageSlot, Pageable, Spill};
 
@@ -19,9 +19,22 @@ const PAGE_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone, Debug, Default)]
 pub struct PagedMap<const N: usize> {
-    /// The pages with their row counts, keyed by the last key in each page.
-    pages: BTreeMap<[u8; N], (PageSlot<MapPage<N>>, usize)>,
+    /// Ascending. Pages come and go far less often than they are searched, so a tree would cost more.
+    pages: Vec<IndexedPage<N>>,
     len: usize,
+}
+
+#[derive(Clone, Debug)]
+struct IndexedPage<const N: usize> {
+    last: [u8; N],
+    count: usize,
+    slot: PageSlot<MapPage<N>>,
+}
+
+impl<const N: usize> IndexedPage<N> {
+    fn rows(&self) -> PageRows<'_> {
+        PageRows { last: &self.last, count: self.count }
+    }
 }
 
 /// The locations of a map's pages in a spill.
@@ -70,31 +83,54 @@ impl<const N: usize> MapPage<N> {
         self.keys.len() * (N + size_of::<u32>()) + self.values.len()
     }
 
+    fn find(&self, key: &[u8; N]) -> Result<usize, usize> {
+        self.keys.binary_search_by(|has| compare_octets(has, key))
+    }
+
     fn insert(&mut self, at: usize, key: [u8; N], value: &[u8]) {
-        let start = self.start(at);
-        let end = self.values.len();
-        // Grow by an eighth, so that reallocation is infrequent and little capacity is wasted.
-        if self.values.capacity() < end + value.len() {
-            self.values.reserve_exact(value.len() + end / 8);
-        }
-
-        self.values.extend_from_slice(value);
-        self.values.copy_within(start..end, start + value.len());
-        self.values[start..start + value.len()].copy_from_slice(value);
-
         self.keys.insert(at, key);
-        self.ends.insert(at, start as u32);
-        for end in &mut self.ends[at..] {
-            *end += value.len() as u32;
-        }
+        self.ends.insert(at, self.start(at) as u32);
+        self.set_value(at, value);
     }
 
     fn remove(&mut self, at: usize) {
-        let length = self.values.drain(self.start(at)..self.start(at + 1)).len();
+        self.set_value(at, &[]);
         self.keys.remove(at);
         self.ends.remove(at);
-        for end in &mut self.ends[at..] {
-            *end -= length as u32;
+    }
+
+    fn set_value(&mut self, at: usize, value: &[u8]) {
+        let start = self.start(at);
+        let old_end = self.start(at + 1);
+        let new_end = start + value.len();
+
+        if new_end != old_end {
+            let old_length = self.values.len();
+            let new_length = old_length - old_end + new_end;
+            // Grow by an eighth, so that reallocation is infrequent and little capacity is wasted.
+            if self.values.capacity() < new_length {
+                self.values.reserve_exact(new_length - old_length + old_length / 8);
+            }
+
+            self.values.resize(old_length.max(new_length), 0);
+            self.values.copy_within(old_end..old_length, new_end);
+            self.values.truncate(new_length);
+            for end in &mut self.ends[at..] {
+                *end = *end - old_end as u32 + new_end as u32;
+            }
+        }
+        self.values[start..new_end].copy_from_slice(value);
+    }
+
+    /// Appends the page to `pages`, split at row `cut` if it is too large. An empty page is dropped.
+    fn push_to(self, pages: &mut Vec<IndexedPage<N>>, cut: usize) {
+        let count = self.keys.len();
+        if count > 1 && self.octets() > PAGE_BYTES_MAX {
+            let cut = cut.clamp(1, count - 1);
+            self.copy_range(0, cut).push_to(pages, cut / 2);
+            self.copy_range(cut, count).push_to(pages, (count - cut) / 2);
+        } else if let Some(last) = self.keys.last().copied() {
+            pages.push(IndexedPage { last, count, slot: PageSlot::of(self) });
         }
     }
 
@@ -128,10 +164,6 @@ impl<const N: usize> Page for MapPage<N> {
     }
 }
 
-fn rows<const N: usize>(last: &[u8; N], count: usize) -> PageRows<'_> {
-    PageRows { last, count }
-}
-
 impl<const N: usize> PagedMap<N> {
     pub fn len(&self) -> usize {
         self.len
@@ -142,17 +174,17 @@ impl<const N: usize> PagedMap<N> {
     }
 
     pub fn get(&self, key: &[u8; N]) -> Option<Row<N>> {
-        let (last, (slot, count)) = self.pages.range(*key..).next()?;
-        let page = slot.get(rows(last, *count));
-        page.keys.binary_search(key).ok().map(|at| Row { page, at })
+        let indexed = self.pages.get(self.position(key))?;
+        let page = indexed.slot.get(indexed.rows());
+        page.find(key).ok().map(|at| Row { page, at })
     }
 
     /// Iterates in ascending order, starting at `key`. Pages read from the spill are not cached.
     pub fn from(&self, key: [u8; N]) -> impl Iterator<Item = Row<N>> {
-        self.pages.range(key..).flat_map(move |(last, (slot, count))| {
-            let page = slot.get_uncached(rows(last, *count));
-            (page.keys.partition_point(|has| *has < key)..*count)
-                .map(move |at| Row { page: Arc::clone(&page), at })
+        self.pages[self.position(&key)..].iter().flat_map(move |indexed| {
+            let page = indexed.slot.get_uncached(indexed.rows());
+            let (Ok(first) | Err(first)) = page.find(&key);
+            (first..indexed.count).map(move |at| Row { page: Arc::clone(&page), at })
         })
     }
 
@@ -162,77 +194,85 @@ impl<const N: usize> PagedMap<N> {
 
     /// Returns the greatest key that is less than or equal to `key`.
     pub fn up_to(&self, key: [u8; N]) -> Option<[u8; N]> {
-        let within = self.pages.range(key..).next().and_then(|(last, (slot, count))| {
-            let keys = &slot.get_uncached(rows(last, *count)).keys;
+        let (below, rest) = self.pages.split_at(self.position(&key));
+        let within = rest.first().and_then(|indexed| {
+            let keys = &indexed.slot.get_uncached(indexed.rows()).keys;
             keys[..keys.partition_point(|has| *has <= key)].last().copied()
         });
-        within.or_else(|| self.pages.range(..key).next_back().map(|(last, _)| *last))
+        within.or_else(|| Some(below.last()?.last))
     }
 
     pub fn insert(&mut self, key: [u8; N], value: &[u8]) {
+        if self.pages.is_empty() {
+            self.pages.push(IndexedPage { last: key, count: 0, slot: PageSlot::of(MapPage::default()) });
+        }
+
+        let position = self.position(&key).min(self.pages.len() - 1);
+        let indexed = &self.pages[position];
+        let page = indexed.slot.get(indexed.rows());
+        let found = page.find(&key);
         // Leave the page untouched if the value is the same, so that it need not be spilled again.
-        if self.get(&key).is_some_and(|row| row.value() == value) {
+        if found.is_ok_and(|at| page.value(at) == value) {
             return;
         }
+        drop(page);
 
-        let last =
-            self.pages.range(key..).next().or_else(|| self.pages.last_key_value()).map(|(last, _)| *last);
-        let mut page = last.and_then(|last| self.take(last)).unwrap_or_default();
-        let found = page.keys.binary_search(&key);
         let (Ok(at) | Err(at)) = found;
-        if found.is_ok() {
-            page.remove(at);
-        }
-        page.insert(at, key, value);
-
-        // When appending, split just before the new key, so that insertion in order produces full pages.
-        let cut = if at + 1 == page.keys.len() { at } else { page.keys.len() / 2 };
-        self.put(page, cut);
+        self.edit(position, at, |page| match found {
+            Ok(_) => page.set_value(at, value),
+            Err(_) => page.insert(at, key, value),
+        });
     }
 
     pub fn remove(&mut self, key: &[u8; N]) {
-        let found = self.get(key).and_then(|row| Some((row.at, *row.page.keys.last()?)));
-        if let Some((at, mut page)) = found.and_then(|(at, last)| Some((at, self.take(last)?))) {
-            page.remove(at);
-            self.put(page, at);
+        if let Some(at) = self.get(key).map(|row| row.at) {
+            self.edit(self.position(key), at, |page| page.remove(at));
         }
     }
 
-    fn take(&mut self, last: [u8; N]) -> Option<MapPage<N>> {
-        let (slot, count) = self.pages.remove(&last)?;
-        self.len -= count;
-        Some(slot.take(rows(&last, count)))
+    /// The position of the first page whose last key is not below `key`.
+    fn position(&self, key: &[u8; N]) -> usize {
+        self.pages.partition_point(|indexed| compare_octets(&indexed.last, key).is_lt())
     }
 
-    /// Stores a page, splitting it at row `cut` if it is too large.
-    fn put(&mut self, page: MapPage<N>, cut: usize) {
-        let count = page.keys.len();
-        if count > 1 && page.octets() > PAGE_BYTES_MAX {
-            let cut = cut.clamp(1, count - 1);
-            self.put(page.copy_range(0, cut), cut / 2);
-            self.put(page.copy_range(cut, count), (count - cut) / 2);
-        } else if let Some(last) = page.keys.last().copied() {
-            self.len += count;
-            self.pages.insert(last, (PageSlot::of(page), count));
+    /// Changes row `at` of a page, and then splits or drops that page if necessary.
+    fn edit(&mut self, position: usize, at: usize, change: impl FnOnce(&mut MapPage<N>)) {
+        let IndexedPage { last, count, slot } = &mut self.pages[position];
+        let page = slot.get_mut(PageRows { last, count: *count });
+        change(page);
+        self.len = self.len - *count + page.keys.len();
+        *count = page.keys.len();
+
+        match page.keys.last() {
+            Some(key) if page.octets() <= PAGE_BYTES_MAX => *last = *key,
+            Some(_) | None => {
+                // When appending, split just before the new key, so that insertion in order produces full pages.
+                let cut = if at + 1 == *count { at } else { *count / 2 };
+                let mut pieces = Vec::new();
+                std::mem::take(page).push_to(&mut pieces, cut);
+                self.pages.splice(position..=position, pieces);
+            }
         }
     }
 
     /// Writes every page that the spill does not have yet. Returns `None` if the spill is out of space.
     pub fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<SpilledMap> {
-        let copy = |(last, (slot, count)): (_, &(PageSlot<_>, usize))| {
-            Some((u16::try_from(*count).ok()?, slot.copy_to(spill, rows(last, *count))?))
+        let copy = |indexed: &IndexedPage<N>| {
+            Some((u16::try_from(indexed.count).ok()?, indexed.slot.copy_to(spill, indexed.rows())?))
         };
         let pages = self.pages.iter().map(copy).collect::<Option<_>>()?;
-        Some(SpilledMap { keys: self.pages.keys().flatten().copied().collect(), pages })
+        Some(SpilledMap { keys: self.pages.iter().flat_map(|indexed| indexed.last).collect(), pages })
     }
 
     /// Opens a map that `copy_to` wrote, without loading any page.
     pub fn from_spill(spill: &Arc<dyn Spill>, SpilledMap { keys, pages }: &SpilledMap) -> Self {
-        let page = |(last, (count, at)): (&[u8; N], &(u16, Extent))| {
-            (*last, (PageSlot::from_spill(spill, *at), usize::from(*count)))
+        let page = |(last, (count, at)): (&[u8; N], &(u16, Extent))| IndexedPage {
+            last: *last,
+            count: usize::from(*count),
+            slot: PageSlot::from_spill(spill, *at),
         };
-        let pages: BTreeMap<_, _> = keys.as_chunks().0.iter().zip(pages).map(page).collect();
-        Self { len: pages.values().map(|(_, count)| count).sum(), pages }
+        let pages: Vec<_> = keys.as_chunks().0.iter().zip(pages).map(page).collect();
+        Self { len: pages.iter().map(|indexed| indexed.count).sum(), pages }
     }
 }
 
@@ -246,8 +286,8 @@ pub struct MapBuilder<const N: usize> {
 
 impl<const N: usize> MapBuilder<N> {
     pub fn insert(&mut self, key: [u8; N], value: &[u8]) {
-        let last = self.page.keys.last().or_else(|| self.map.pages.keys().next_back());
-        if last.is_some_and(|last| key <= *last) {
+        let last = self.page.keys.last().or_else(|| Some(&self.map.pages.last()?.last));
+        if last.is_some_and(|last| compare_octets(&key, last).is_le()) {
             self.end_page();
             return self.map.insert(key, value);
         }
@@ -266,7 +306,8 @@ impl<const N: usize> MapBuilder<N> {
     }
 
     fn end_page(&mut self) {
-        self.map.put(self.page.copy_range(0, self.page.keys.len()), 0);
+        self.map.len += self.page.keys.len();
+        self.page.copy_range(0, self.page.keys.len()).push_to(&mut self.map.pages, 0);
         self.page.keys.clear();
         self.page.ends.clear();
         self.page.values.clear();
@@ -275,8 +316,8 @@ impl<const N: usize> MapBuilder<N> {
 
 impl<const N: usize> Pageable for PagedMap<N> {
     fn sweep(&self, sweep: &mut EvictionSweep) {
-        for (slot, _) in self.pages.values() {
-            slot.sweep(sweep);
+        for indexed in &self.pages {
+            indexed.slot.sweep(sweep);
         }
     }
 
@@ -306,6 +347,8 @@ pub(crate) fn predecessor<const N: usize>(mut key: [u8; N]) -> Option<[u8; N]> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use parking_lot::Mutex;
 
     use proptest::prelude::*;
@@ -344,6 +387,15 @@ mod tests {
         let mut paged = PagedMap::default();
         (0..10_000u16).for_each(|key| paged.insert(key.to_be_bytes(), &[7; 122]));
         assert_eq!(paged.pages.len(), 10_000usize.div_ceil(PAGE_BYTES_MAX / 128));
+    }
+
+    proptest! {
+        #[test]
+        fn keys_compare_as_arrays_do(left: [u8; 20], other: [u8; 20], shared in 0..=20usize) {
+            let mut right = other;
+            right[..shared].copy_from_slice(&left[..shared]);
+            prop_assert_eq!(compare_octets(&left, &right), left.cmp(&right));
+        }
     }
 
     proptest! {

@@ -113,15 +113,25 @@ impl<P: Page> PageSlot<P> {
         }
     }
 
-    /// Takes the page in order to modify it. It stays in memory for other holders of the slot, because sweeps
-    /// no longer visit that slot.
-    pub fn take(self, rows: PageRows<'_>) -> P
+    /// Returns the page in order to modify it. Other holders of the slot keep the old page, and in memory, because
+    /// sweeps no longer visit their slot.
+    pub fn get_mut(&mut self, rows: PageRows<'_>) -> &mut P
     where
         P: Clone,
     {
         let page = self.get(rows);
-        drop(self);
-        Arc::unwrap_or_clone(page)
+        if Arc::get_mut(&mut self.0).is_none() {
+            *self = Self::of(P::clone(&page));
+        } else {
+            self.0.lock().page = Some(page);
+        }
+
+        let Some(own) = Arc::get_mut(&mut self.0) else { unreachable!("the slot has no other holder") };
+        let PageSlotState { page: Some(page), copy, .. } = own.get_mut() else {
+            unreachable!("the page was set above")
+        };
+        *copy = None;
+        Arc::make_mut(page)
     }
 
     /// Writes the page to `spill` unless it is already there. Returns `None` if the spill is out of space.

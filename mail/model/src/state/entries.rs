@@ -102,6 +102,7 @@ impl StateLayer {
         for (id, entry) in newer.0.entries.iter() {
             all.insert(id, entry.into_owned());
         }
+        all.pack_if_many();
         newer.0.entries = self.0.entries;
         newer
     }
@@ -121,6 +122,11 @@ impl AccountState {
     pub fn take_dirty(&mut self) -> DirtyEntries {
         self.facts.entries.all.pack();
         std::mem::take(&mut self.facts.entries.touched)
+    }
+
+    /// Frees the memory that a large change has taken. Call it once its entries have been read.
+    pub fn end_change(&mut self) {
+        self.facts.entries.all.pack_if_many();
     }
 
     /// Returns a copy of the state with only these entries. The other entries add no cost, and `self` is left

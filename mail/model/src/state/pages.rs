@@ -14,9 +14,11 @@ use crate::packing::PackedReader;
 use crate::paged::{PagedMap, Row, predecessor};
 use crate::{DeliveryKey, Dot, EntryId};
 
-/// The number of changed entries that are buffered before packing. One operation changes an entry several
-/// times.
-const LOOSE_MAX: usize = 64;
+/// The number of changed entries that are buffered before packing. It covers one operation, whose entries are read
+/// again for the views.
+const LOOSE_MAX: usize = 1024;
+/// The number that may stay buffered between operations.
+const IDLE_LOOSE_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct EntryPages {
@@ -167,6 +169,12 @@ impl EntryPages {
             Slot::Vacant(slot) => {
                 slot.insert(self.packed.get(id.as_bytes()).map(|row| packed::unpack(id, row.value())))
             }
+        }
+    }
+
+    pub(super) fn pack_if_many(&mut self) {
+        if self.loose.len() > IDLE_LOOSE_MAX {
+            self.pack();
         }
     }
 

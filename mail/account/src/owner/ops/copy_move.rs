@@ -6,9 +6,9 @@
 //! Other servers give copies the same base name, so an adopted message can clash with a file in the
 //! destination. Such a message is copied and then expunged.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use foldhash::{HashMap, HashSet, HashSetExt as _};
 use model::op::{Append, EntryHeader, QualifiedUid};
 use model::{EntryId, Flag, MailboxId, MailboxName, Op, Stamp, Uid};
 use store::format::Source;

@@ -168,6 +168,7 @@ impl AccountImage {
                 {
                     self.view_builder.forget_vanished_of(mailbox, record.modseq);
                 }
+                self.state.end_change();
                 Ok(true)
             }
         }
@@ -321,6 +322,7 @@ impl AccountImage {
         self.view_builder.invalidate_all();
         self.view_builder.restart_log(&self.state, modseq);
         self.writeback.subscriptions |= effects.account;
+        self.state.end_change();
         Ok(())
     }
 

@@ -83,8 +83,9 @@ impl Draft {
         };
 
         let mut unused = Vec::new();
+        let mut find = self.view.messages.finder();
         for (uid, edit) in &self.edits {
-            if let Some(old) = self.view.messages.by_uid(*uid) {
+            if let Some(old) = find(*uid) {
                 view.unseen -= u32::from(is_unseen(&old));
                 view.size_bytes -= old.wire_size;
                 for keyword in old.keywords.as_deref().unwrap_or_default() {
@@ -102,6 +103,7 @@ impl Draft {
                 count_keywords(&mut self.keyword_uses, new);
             }
         }
+        drop(find);
 
         for keyword in unused {
             if self.keyword_uses.get(&keyword) == Some(&0) {

@@ -450,7 +450,7 @@ impl ViewBuilder {
 
         let (mailbox, uid) = after?;
         let new = new?;
-        let is_taken = self.message(mailbox, uid).is_some_and(|held| held.entry != entry);
+        let is_taken = before != after && self.message(mailbox, uid).is_some_and(|held| held.entry != entry);
         if is_taken || can_be_late && before != after && self.drafts.get(&mailbox)?.exposed_next.0 > uid.get()
         {
             self.pending.late.push(LateUid { entry, mailbox, uid });

@@ -114,10 +114,14 @@ pub(super) fn repair_home(run: &mut Run) -> Result<Step> {
     }
     run.audit_and_spare(person.id)?;
 
+    let home = super::relocation::home_of(&run.sites[site], &person)?.directory();
     run.sites[site].remove_places(&person.address(), &["home", "store"])?;
     run.clients.resume();
     run.visit(person.id, &[Task::Deliver])?;
-    run.sites[site].roost(&format!("verify {} --repair", person.address()))?;
+
+    let repair = format!("verify {} --repair", person.address());
+    shell::remove_copy_if_named(&run.sites[site], &home, &repair)?;
+    run.sites[site].roost(&repair)?;
 
     run.audit()?;
     Ok(Step::Taken)

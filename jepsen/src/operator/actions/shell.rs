@@ -45,6 +45,22 @@ pub(super) fn copy_home_of(run: &Run, id: SiteId, person: &Person) -> Result<()>
     wait::until(PATIENCE, copy_once).context("cannot copy the home")
 }
 
+/// Roost cannot tell a copy with all commits from a home that was moved, and refuses `repair` while there is one.
+pub(super) fn remove_copy_if_named(site: &Site, home: &Path, repair: &str) -> Result<()> {
+    let copy = home.with_added_extension(COPY_EXTENSION);
+    if !copy.exists() {
+        return Ok(());
+    }
+
+    let refusal = format!("the account is in {}:", copy.display());
+    let is_named = wait::until(PATIENCE, || {
+        let output = site.attempt(repair).ok()?;
+        let is_named = String::from_utf8_lossy(&output.stderr).contains(&refusal);
+        (is_named || output.status.success()).then_some(is_named)
+    });
+    if is_named == Some(true) { remove(site, &copy) } else { Ok(()) }
+}
+
 pub(in crate::operator) fn remove_copies(site: &Site) -> Result<()> {
     let is_copy = |name: &str| Path::new(name).extension().is_some_and(|it| it == COPY_EXTENSION);
     for volume in site.mail_volumes() {

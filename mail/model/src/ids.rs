@@ -51,39 +51,12 @@ fn write_hex(f: &mut fmt::Formatter<'_>, bytes: &[u8]) -> fmt::Result {
     rest.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
 }
 
-/// The order of `left.cmp(right)`, without its call to `memcmp`, which costs more than comparing a few words.
-#[inline]
-pub(crate) fn compare_octets<const N: usize>(left: &[u8; N], right: &[u8; N]) -> std::cmp::Ordering {
-    let (left_words, left_rest) = left.as_chunks();
-    let (right_words, right_rest) = right.as_chunks();
-    for (left, right) in left_words.iter().zip(right_words) {
-        if left != right {
-            return u64::from_be_bytes(*left).cmp(&u64::from_be_bytes(*right));
-        }
-    }
-    left_rest.iter().cmp(right_rest)
-}
-
 /// Declares an opaque identifier of fixed width that prints as lower-case hex.
 macro_rules! opaque_id {
     ($(#[$doc:meta])* $name:ident, $bytes:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub struct $name([u8; $bytes]);
-
-        impl Ord for $name {
-            #[inline]
-            fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-                compare_octets(&self.0, &other.0)
-            }
-        }
-
-        impl PartialOrd for $name {
-            #[inline]
-            fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-                Some(self.cmp(other))
-            }
-        }
 
         impl $name {
             pub const BYTES: usize = $bytes;

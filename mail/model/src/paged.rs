@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::compare_octets;
 use crate::packing::PackedReader;
 use crate::spill::{EvictionSweep, Extent, Page, PageRows, PageSlot, Pageable, Spill};
 
@@ -81,10 +80,6 @@ impl<const N: usize> MapPage<N> {
 
     fn octets(&self) -> usize {
         self.keys.len() * (N + size_of::<u32>()) + self.values.len()
-    }
-
-    fn find(&self, key: &[u8; N]) -> Result<usize, usize> {
-        self.keys.binary_search_by(|has| compare_octets(has, key))
     }
 
     fn insert(&mut self, at: usize, key: [u8; N], value: &[u8]) {
@@ -176,14 +171,14 @@ impl<const N: usize> PagedMap<N> {
     pub fn get(&self, key: &[u8; N]) -> Option<Row<N>> {
         let indexed = self.pages.get(self.position(key))?;
         let page = indexed.slot.get(indexed.rows());
-        page.find(key).ok().map(|at| Row { page, at })
+        page.keys.binary_search(key).ok().map(|at| Row { page, at })
     }
 
     /// Iterates in ascending order, starting at `key`. Pages read from the spill are not cached.
     pub fn from(&self, key: [u8; N]) -> impl Iterator<Item = Row<N>> {
         self.pages[self.position(&key)..].iter().flat_map(move |indexed| {
             let page = indexed.slot.get_uncached(indexed.rows());
-            let (Ok(first) | Err(first)) = page.find(&key);
+            let (Ok(first) | Err(first)) = page.keys.binary_search(&key);
             (first..indexed.count).map(move |at| Row { page: Arc::clone(&page), at })
         })
     }
@@ -210,7 +205,7 @@ impl<const N: usize> PagedMap<N> {
         let position = self.position(&key).min(self.pages.len() - 1);
         let indexed = &self.pages[position];
         let page = indexed.slot.get(indexed.rows());
-        let found = page.find(&key);
+        let found = page.keys.binary_search(&key);
         // Leave the page untouched if the value is the same, so that it need not be spilled again.
         if found.is_ok_and(|at| page.value(at) == value) {
             return;
@@ -232,7 +227,7 @@ impl<const N: usize> PagedMap<N> {
 
     /// The position of the first page whose last key is not below `key`.
     fn position(&self, key: &[u8; N]) -> usize {
-        self.pages.partition_point(|indexed| compare_octets(&indexed.last, key).is_lt())
+        self.pages.partition_point(|indexed| indexed.last < *key)
     }
 
     /// Changes row `at` of a page, and then splits or drops that page if necessary.
@@ -287,7 +282,7 @@ pub struct MapBuilder<const N: usize> {
 impl<const N: usize> MapBuilder<N> {
     pub fn insert(&mut self, key: [u8; N], value: &[u8]) {
         let last = self.page.keys.last().or_else(|| Some(&self.map.pages.last()?.last));
-        if last.is_some_and(|last| compare_octets(&key, last).is_le()) {
+        if last.is_some_and(|last| key <= *last) {
             self.end_page();
             return self.map.insert(key, value);
         }
@@ -387,15 +382,6 @@ mod tests {
         let mut paged = PagedMap::default();
         (0..10_000u16).for_each(|key| paged.insert(key.to_be_bytes(), &[7; 122]));
         assert_eq!(paged.pages.len(), 10_000usize.div_ceil(PAGE_BYTES_MAX / 128));
-    }
-
-    proptest! {
-        #[test]
-        fn keys_compare_as_arrays_do(left: [u8; 20], other: [u8; 20], shared in 0..=20usize) {
-            let mut right = other;
-            right[..shared].copy_from_slice(&left[..shared]);
-            prop_assert_eq!(compare_octets(&left, &right), left.cmp(&right));
-        }
     }
 
     proptest! {

@@ -113,8 +113,8 @@ impl<P: Page> PageSlot<P> {
         }
     }
 
-    /// Returns the page in order to modify it. Other holders of the slot keep the old page, and in memory, because
-    /// sweeps no longer visit their slot.
+    /// Returns the page in order to modify it. Other holders of the slot keep the old page. It stays in memory,
+    /// because sweeps no longer visit their slot.
     pub fn get_mut(&mut self, rows: PageRows<'_>) -> &mut P
     where
         P: Clone,

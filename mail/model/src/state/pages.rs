@@ -271,8 +271,11 @@ mod tests {
     fn a_typical_entry_packs_into_a_hundred_octets_plus_its_file_name() {
         let mut pages = EntryPages::default();
         (0..10_000).for_each(|number| pages.insert(id(number), typical(id(number), 20_000)));
+        assert!(pages.loose.len() <= LOOSE_MAX);
+
+        pages.pack();
         let each = pages.packed.iter().map(|row| row.value().len()).sum::<usize>() / pages.len();
-        assert!((80..=100).contains(&each) && pages.loose.len() <= LOOSE_MAX, "{each}");
+        assert!((80..=100).contains(&each), "{each}");
     }
 
     #[test]
@@ -322,6 +325,8 @@ mod tests {
                         ),
                     }
                 }
+                pages.pack_if_many();
+                prop_assert!(pages.loose.len() <= IDLE_LOOSE_MAX);
                 prop_assert_eq!(pages.len(), plain.len());
                 prop_assert!(pages.iter().eq(plain.iter().map(|(id, entry)| (*id, Cow::Borrowed(entry)))));
                 for id in (0..600).map(id) {

@@ -17,10 +17,10 @@ impl Format {
         }
     }
 
-    fn dovecot(self) -> &'static str {
+    pub(crate) fn dovecot_location(self) -> &'static str {
         match self {
-            Self::Maildir => "mail_location = maildir:~/Maildir\n",
-            Self::Mdbox => "mail_location = mdbox:~/mdbox\n",
+            Self::Maildir => "maildir:~/Maildir",
+            Self::Mdbox => "mdbox:~/mdbox",
         }
     }
 }
@@ -53,7 +53,7 @@ pub(crate) fn tuned(kind: Kind, format: Format) -> Setup {
     Setup {
         mail: format!("format = \"{}\"\n", format.as_str()),
         limits: "connections_per_user = 100\n".to_owned(),
-        dovecot: format!("{}{TUNED}", format.dovecot()),
+        dovecot: format!("mail_location = {}\n{TUNED}", format.dovecot_location()),
         ..Setup::of(kind)
     }
 }

@@ -116,7 +116,7 @@ impl Stores {
     /// Returns a message's cached path and its Maildir file name.
     fn file(&self, number: u64) -> (PathBuf, String) {
         let shard = self.data.join("messages").join((number / SHARD).to_string());
-        (shard.join(number.to_string()), format!("{}:2,{}", base_name(number), flags(number)))
+        (shard.join(number.to_string()), file_name(number))
     }
 
     fn write_messages(&self, numbers: &Range<u64>) -> anyhow::Result<()> {
@@ -207,6 +207,26 @@ pub(crate) fn strip_metadata(root: &Path, number: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Creates a Maildir with its own files of these messages.
+pub(crate) fn write_maildir(maildir: &Path, numbers: Range<u64>) -> anyhow::Result<()> {
+    make_dir(maildir)?;
+    for part in MAILDIR {
+        make_dir(&maildir.join(part))?;
+    }
+
+    for number in numbers {
+        let path = maildir.join("cur").join(file_name(number));
+        write(&path, std::str::from_utf8(&with_lf(&message(number)))?)?;
+    }
+    Ok(())
+}
+
+/// Leaves the directories as if they had last changed some hours ago.
+pub(crate) fn backdate_directories(root: &Path) -> anyhow::Result<()> {
+    let root = root.display().to_string();
+    tool("find", [&root, "-type", "d", "-exec", "touch", "-d", "3 hours ago", "{}", "+"]).map(drop)
+}
+
 /// Removes a file or a directory tree if it exists.
 pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
     let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
@@ -244,6 +264,10 @@ fn chown_to_server(path: &Path) -> anyhow::Result<()> {
         chown(path, Some(owner.uid.as_raw()), Some(owner.gid.as_raw()))?;
     }
     Ok(())
+}
+
+fn file_name(number: u64) -> String {
+    format!("{}:2,{}", base_name(number), flags(number))
 }
 
 /// A message's Maildir file name, without flags. The microseconds are scattered, as in real names. If they

@@ -2,29 +2,36 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use jepsen::rng::SeedRng;
 use jepsen::server::{Kind, password, user};
 use testkit::client::Wire;
+use testkit::client::lmtp::Lmtp;
 
-use super::Feature;
-use super::trial::{READER, RECIPIENTS, Trial};
+use super::trial::{READER, RECIPIENTS, ROUNDS, TIMEOUT, Trial};
+use super::{Feature, web};
 use crate::mail::message;
+use crate::stores;
 
 /// The users with a tenth as many folders as the size says, with a Sieve script, and with an attachment.
 const FILER: usize = 1;
 const FILTERER: usize = 2;
 const PHOTOGRAPHER: usize = 3;
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// The users with a fifth as many folders, and with access to the reader's INBOX.
+const HOARDER: usize = 4;
+const GUEST: usize = 5;
+/// One for each round of dsync.
+const IMPORTERS: usize = 6;
+const _: () = assert!(IMPORTERS + ROUNDS < RECIPIENTS);
+const SOURCE: &str = "source";
 
 const fn feature(name: &'static str, round: fn(&mut Trial) -> Result<()>) -> Feature {
-    Feature { name, prepare: |_| Ok(()), round }
+    Feature { name, prepare: |_| Ok(()), reset: |_| Ok(()), round }
 }
 
-pub(super) const FEATURES: [Feature; 27] = [
+pub(super) const FEATURES: [Feature; 36] = [
     feature("IMAP FETCH of flags", |trial| selected(trial, "FETCH 1:* (UID FLAGS)")),
     feature("IMAP FETCH of envelopes", |trial| selected(trial, "FETCH 1:* (ENVELOPE BODYSTRUCTURE)")),
     feature("IMAP FETCH of bodies", |trial| selected(trial, "FETCH 1:* BODY.PEEK[]")),
@@ -33,21 +40,28 @@ pub(super) const FEATURES: [Feature; 27] = [
     feature("IMAP SORT", |trial| selected(trial, "SORT (SUBJECT) UTF-8 ALL")),
     feature("IMAP THREAD", |trial| selected(trial, "THREAD REFERENCES UTF-8 ALL")),
     Feature {
-        name: "IMAP BINARY of 3 KB for each",
         prepare: append_attachment,
-        round: |trial| fetch_attachment(trial),
+        ..feature("IMAP BINARY of 3 KB for each", |trial| fetch_attachment(trial))
     },
     Feature {
-        name: "IMAP LIST-STATUS of a tenth as many folders",
         prepare: |trial| {
             trial
                 .imap_as(FILER, &Vec::from_iter((0..trial.tenth()).map(|number| format!("CREATE F{number}"))))
         },
-        round: |trial| trial.imap_as(FILER, &[r#"LIST "" * RETURN (STATUS (MESSAGES UNSEEN))"#]),
+        ..feature("IMAP LIST-STATUS of a tenth as many folders", |trial| {
+            trial.imap_as(FILER, &[r#"LIST "" * RETURN (STATUS (MESSAGES UNSEEN))"#])
+        })
     },
     feature("POP3 UIDL and LIST", |trial| pop3(trial, &["UIDL".to_owned(), "LIST".to_owned()])),
     feature("POP3 TOP of a tenth", |trial| {
         pop3(trial, &Vec::from_iter((1..=trial.tenth()).map(|number| format!("TOP {number} 0"))))
+    }),
+    feature("JMAP list of all Emails", web::list_all),
+    feature("JMAP sorted search", web::search_sorted),
+    feature("API lists of mailboxes, a hundredth as many", web::list_mailboxes),
+    feature("Submission sessions, a hundredth as many", submit),
+    feature("Command: search in bodies", |trial| {
+        trial.command(&["search", "USER", "body", "harbour"], &["search", "-u", "USER", "body", "harbour"])
     }),
     feature("doveadm fetch of headers", |trial| trial.doveadm(&["fetch", "-u", "USER", "hdr", "all"])),
     feature("doveadm search", |trial| trial.doveadm(&["search", "-u", "USER", "seen"])),
@@ -57,9 +71,10 @@ pub(super) const FEATURES: [Feature; 27] = [
     feature("SASL logins, a tenth as many", log_in_for_mta),
     feature("ManageSieve upload of a rule for each hundred", put_script),
     Feature {
-        name: "LMTP with that script, a hundredth",
         prepare: put_script,
-        round: |trial| deliver(trial, trial.size / 100, &[user(FILTERER)]),
+        ..feature("LMTP with that script, a hundredth", |trial| {
+            deliver(trial, trial.hundredth(), &[user(FILTERER)])
+        })
     },
     feature("LMTP deliveries, a tenth", |trial| deliver(trial, trial.tenth(), &[user(RECIPIENTS)])),
     feature("LMTP to a hundredth as many recipients", |trial| {
@@ -68,6 +83,7 @@ pub(super) const FEATURES: [Feature; 27] = [
     }),
     feature("IMAP STORE of a flag", |trial| store(trial, "\\Flagged")),
     feature("IMAP STORE of a keyword", |trial| store(trial, "$Label1")),
+    feature("JMAP change of a keyword", web::set_keyword),
     feature("doveadm flags", |trial| {
         let verb = if trial.round % 2 == 0 { "add" } else { "remove" };
         trial.doveadm(&["flags", verb, "-u", "USER", "\\Answered", "mailbox", "INBOX"])?;
@@ -78,9 +94,8 @@ pub(super) const FEATURES: [Feature; 27] = [
         trial.imap(&["CREATE Copy", "SELECT INBOX", "COPY 1:* Copy", "DELETE Copy"])
     }),
     Feature {
-        name: "IMAP COPY and EXPUNGE",
         prepare: |trial| trial.imap(&["CREATE Bin"]),
-        round: |trial| {
+        ..feature("IMAP COPY and EXPUNGE", |trial| {
             trial.imap(&[
                 "SELECT INBOX",
                 "COPY 1:* Bin",
@@ -88,12 +103,13 @@ pub(super) const FEATURES: [Feature; 27] = [
                 "STORE 1:* +FLAGS.SILENT \\Deleted",
                 "CLOSE",
             ])
-        },
+        })
     },
     Feature {
-        name: "IMAP MOVE there and back",
         prepare: |trial| trial.imap(&["CREATE Away"]),
-        round: |trial| trial.imap(&["SELECT INBOX", "MOVE 1:* Away", "SELECT Away", "MOVE 1:* INBOX"]),
+        ..feature("IMAP MOVE there and back", |trial| {
+            trial.imap(&["SELECT INBOX", "MOVE 1:* Away", "SELECT Away", "MOVE 1:* INBOX"])
+        })
     },
     feature("IMAP MULTIAPPEND", |trial| {
         let mailbox = format!("Upload{}", trial.round);
@@ -103,6 +119,14 @@ pub(super) const FEATURES: [Feature; 27] = [
         Ok(())
     }),
     feature("IMAP RENAME of a full folder", rename),
+    Feature { prepare: write_source, ..feature("Command: dsync from a Maildir", dsync) },
+    Feature {
+        name: "IMAP SELECT in a closed account with a fifth as many folders",
+        prepare: create_many_folders,
+        reset: Trial::close_accounts,
+        round: |trial| trial.imap_as(HOARDER, &["SELECT INBOX"]),
+    },
+    Feature { prepare: share_inbox, ..feature("IMAP COPY from a shared mailbox", copy_shared) },
 ];
 
 fn selected(trial: &Trial, command: &str) -> Result<()> {
@@ -161,7 +185,7 @@ fn pop3(trial: &Trial, commands: &[String]) -> Result<()> {
 fn deliver(trial: &mut Trial, count: u64, recipients: &[String]) -> Result<()> {
     let recipients: Vec<&str> = recipients.iter().map(String::as_str).collect();
     let mut lmtp = trial.server.lmtp()?;
-    for number in trial.new_messages(count.max(1)) {
+    for number in trial.new_messages(count) {
         for verdict in lmtp.deliver("sender@example.net", &recipients, &message(number))? {
             verdict?;
         }
@@ -193,7 +217,7 @@ fn log_in_for_mta(trial: &mut Trial) -> Result<()> {
 /// Each round has other rules, and every other rule is a regular expression.
 fn put_script(trial: &mut Trial) -> Result<()> {
     let mut script = "require [\"regex\", \"fileinto\"];\r\n".to_owned();
-    for rule in trial.new_messages((trial.size / 100).max(1)) {
+    for rule in trial.new_messages(trial.hundredth()) {
         let test = if rule % 2 == 0 {
             format!(":regex \"subject\" \"^(re: )?order {rule}[0-9]+\"")
         } else {
@@ -213,5 +237,60 @@ fn put_script(trial: &mut Trial) -> Result<()> {
         }
         ensure!(line.starts_with(b"OK"), "{}", String::from_utf8_lossy(&line));
     }
+    Ok(())
+}
+
+fn submit(trial: &mut Trial) -> Result<()> {
+    for number in trial.new_messages(trial.hundredth()) {
+        let mut smtp = Lmtp::connect_smtp(trial.listeners.submission, TIMEOUT)?;
+        smtp.command(&format!("AUTH PLAIN {}", plain_login(READER)))?;
+        smtp.deliver(&user(READER), &["friend@example.net"], &message(number))?.pop().transpose()?;
+        smtp.quit()?;
+    }
+    Ok(())
+}
+
+fn write_source(trial: &mut Trial) -> Result<()> {
+    stores::write_maildir(&trial.server.dir().join(SOURCE), trial.new_messages(trial.size))
+}
+
+fn dsync(trial: &mut Trial) -> Result<()> {
+    let importer = user(IMPORTERS + usize::try_from(trial.round)?);
+    let source = trial.server.dir().join(SOURCE).display().to_string();
+
+    trial.command(
+        &["dsync", "sync", &importer, "--yes", "--with", &source],
+        &["sync", "-1", "-R", "-u", &importer, &format!("maildir:{source}")],
+    )?;
+    trial.await_renames();
+    Ok(())
+}
+
+/// The folders are old, as most are in such an account.
+fn create_many_folders(trial: &mut Trial) -> Result<()> {
+    trial.imap_as(
+        HOARDER,
+        &Vec::from_iter((0..2 * trial.tenth()).map(|number| format!("CREATE F{number}"))),
+    )?;
+    trial.close_accounts()?;
+    stores::backdate_directories(&trial.server.account_dir(HOARDER))
+}
+
+fn share_inbox(trial: &mut Trial) -> Result<()> {
+    let location = trial.dovecot_location().replace('~', "%%h");
+    trial.add_dovecot_settings(&format!(
+        "mail_plugins = acl\nprotocol imap {{\n  mail_plugins = acl imap_acl\n}}\nplugin {{\n  acl = vfile\n}}\n\
+         namespace {{\n  type = shared\n  separator = /\n  prefix = shared/%%u/\n  location = {location}\n  \
+         subscriptions = no\n  list = children\n}}"
+    ))?;
+    trial.imap(&[&format!("SETACL INBOX {} lr", user(GUEST))])
+}
+
+fn copy_shared(trial: &mut Trial) -> Result<()> {
+    let mailbox = format!("Copy{}", trial.round);
+    let examine = format!("EXAMINE shared/{}/INBOX", user(READER));
+
+    trial.imap_as(GUEST, &[format!("CREATE {mailbox}"), examine, format!("COPY 1:* {mailbox}")])?;
+    trial.await_renames();
     Ok(())
 }

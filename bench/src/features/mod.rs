@@ -2,8 +2,10 @@
 //!
 //! `loads` has the table, and `trial` runs a server. A figure is the median of some rounds that follow an unmeasured one.
 
+mod listeners;
 mod loads;
 mod trial;
+mod web;
 
 use std::path::Path;
 
@@ -23,6 +25,8 @@ struct Feature {
     name: &'static str,
     /// Runs once, unmeasured.
     prepare: fn(&mut Trial) -> Result<()>,
+    /// Runs before each round, unmeasured.
+    reset: fn(&mut Trial) -> Result<()>,
     /// It leaves the mailboxes as it found them, or so that the next round costs the same.
     round: fn(&mut Trial) -> Result<()>,
 }

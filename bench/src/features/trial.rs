@@ -17,16 +17,18 @@ use nix::unistd::Pid;
 use testkit::client::imap::Imap;
 
 use super::Feature;
+use super::listeners::Listeners;
 use crate::figure::Figure;
 use crate::mail::message;
 use crate::servers::{self, Format};
 use crate::subject::run_command;
 
-const ROUNDS: usize = 3;
+pub(super) const ROUNDS: usize = 3;
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Its INBOX has as many messages as the size says.
 pub(super) const READER: usize = 0;
 /// The users from this number on only get mail.
-pub(super) const RECIPIENTS: usize = 4;
+pub(super) const RECIPIENTS: usize = 10;
 /// A server has finished its work after a reply if it uses less than a hundredth of this time.
 const QUIET: Duration = Duration::from_millis(30);
 const QUIET_WAITS_MAX: usize = 100;
@@ -38,6 +40,7 @@ const SIEVE: &str = "protocols = $protocols sieve\nprotocol lmtp {\n  mail_plugi
 
 pub(super) struct Trial {
     pub(super) server: Server,
+    pub(super) listeners: Listeners,
     pub(super) size: u64,
     /// Counts the rounds of the present feature.
     pub(super) round: u64,
@@ -78,7 +81,10 @@ impl Usage {
 impl Trial {
     pub(super) fn start(kind: Kind, format: Format, place: &Path, size: u64) -> Result<Self> {
         let users = RECIPIENTS + usize::try_from(size / 100)? + 1;
-        let setup = Setup { users, place: Some(place.to_owned()), ..servers::tuned(kind, format) };
+        let listeners = Listeners::reserve()?;
+        let mut setup = Setup { users, place: Some(place.to_owned()), ..servers::tuned(kind, format) };
+        listeners.add_to(&mut setup);
+
         let mut server = Server::prepare(setup)?;
         if kind == Kind::Dovecot {
             let mut config = std::fs::File::options().append(true).open(server.config_path())?;
@@ -86,7 +92,7 @@ impl Trial {
         }
         server.restart()?;
 
-        let mut trial = Self { server, size, round: 0, format, next_message: 0 };
+        let mut trial = Self { server, listeners, size, round: 0, format, next_message: 0 };
         trial.upload("INBOX")?;
         trial.imap(&["SELECT INBOX"])?;
         trial.await_renames();
@@ -99,7 +105,8 @@ impl Trial {
         let mut times = Vec::new();
         for round in 0..=ROUNDS {
             self.round = round as u64;
-            let before = Usage::now(&self.server)?;
+            (feature.reset)(self)?;
+            let before = self.usage_once_quiet()?;
             (feature.round)(self)?;
             times.push(self.usage_once_quiet()?.since(&before).as_secs_f64() * 1000.0);
         }
@@ -127,6 +134,33 @@ impl Trial {
     /// A tenth of the size, for jobs that have a round trip for each item.
     pub(super) fn tenth(&self) -> u64 {
         (self.size / 10).max(1)
+    }
+
+    pub(super) fn hundredth(&self) -> u64 {
+        (self.size / 100).max(1)
+    }
+
+    /// Closes all accounts. Dovecot keeps none open.
+    pub(super) fn close_accounts(&mut self) -> Result<()> {
+        if self.server.kind() == Kind::Roost {
+            self.server.stop()?;
+            self.server.restart()?;
+        }
+        self.imap_as(RECIPIENTS, &["SELECT INBOX"])
+    }
+
+    /// Restarts Dovecot with more settings, which would slow the earlier features.
+    pub(super) fn add_dovecot_settings(&mut self, settings: &str) -> Result<()> {
+        if self.server.kind() == Kind::Dovecot {
+            self.server.stop()?;
+            writeln!(std::fs::File::options().append(true).open(self.server.config_path())?, "{settings}")?;
+            self.server.restart()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn dovecot_location(&self) -> &'static str {
+        self.format.dovecot_location()
     }
 
     /// Numbers that no message has had, because a server may detect duplicates.
@@ -161,18 +195,20 @@ impl Trial {
 
     /// `USER` stands for [`READER`].
     pub(super) fn doveadm(&self, words: &[&str]) -> Result<()> {
-        let mut command = match self.server.kind() {
-            Kind::Roost => Command::new(roost_binary()?),
-            Kind::Dovecot => unprivileged_command("doveadm")?,
-        };
-        match self.server.kind() {
-            Kind::Roost => command.arg("--config").arg(self.server.config_path()).arg("doveadm"),
-            Kind::Dovecot => command.arg("-c").arg(self.server.config_path()),
-        };
+        self.command(&[&["doveadm"], words].concat(), words)
+    }
 
+    /// Runs the words that this server takes: those of `roost`, or those of `doveadm`.
+    pub(super) fn command(&self, roost: &[&str], doveadm: &[&str]) -> Result<()> {
+        let (mut command, option, words) = match self.server.kind() {
+            Kind::Roost => (Command::new(roost_binary()?), "--config", roost),
+            Kind::Dovecot => (unprivileged_command("doveadm")?, "-c", doveadm),
+        };
+        command.arg(option).arg(self.server.config_path());
         command.args(words.iter().map(|word| word.replace("USER", &user(READER))));
+
         let ran = command.current_dir(self.server.dir()).stdout(Stdio::null()).output()?;
-        ensure!(ran.status.success(), "doveadm {words:?}: {}", String::from_utf8_lossy(&ran.stderr));
+        ensure!(ran.status.success(), "{words:?}: {}", String::from_utf8_lossy(&ran.stderr));
         Ok(())
     }
 }

@@ -21,6 +21,7 @@ use testkit::client::in_parallel;
 use crate::chart::{self, Bar, Group};
 use crate::machine::children_time;
 use crate::servers::{self, BOTH, Format};
+use crate::stores;
 use crate::tls::TlsClient;
 use file_calls::FileCalls;
 use uses::{FOLDERS, FOREIGN_POLL, MANY_FOLDERS, MESSAGES, Use, fill, foreign_maildir};
@@ -235,8 +236,7 @@ impl Subject {
     fn settle(&mut self, meter: Meter, wrapper: Vec<String>) -> Result<()> {
         self.use_all(meter, Use::ImapPoll)?;
         self.server.stop()?;
-        let root = self.server.mail_root().display().to_string();
-        tool("find", [&root, "-type", "d", "-exec", "touch", "-d", "3 hours ago", "{}", "+"])?;
+        stores::backdate_directories(&self.server.mail_root())?;
 
         let tracer = if meter == Meter::Strace { file_calls::wrapper(&self.server)? } else { Vec::new() };
         self.restart()?;

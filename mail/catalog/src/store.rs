@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime};
 
-use nfs_compat::{Error, Fs, Result, publish};
+use nfs_compat::{Error, Fs, IfPresent as _, Result, publish};
 use parking_lot::{Mutex, RecursiveRwLock, RecursiveRwLockReadGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -29,6 +30,8 @@ const FULL_FILE_ENTRIES: usize = 4096;
 const FILE_BYTES_MAX: u64 = 1 << 30;
 /// How often the directory is listed again because another node has combined files meanwhile.
 const LISTINGS_MAX: usize = 8;
+/// Two changes this close together may leave the directory the same time.
+const SAME_TICK: Duration = Duration::from_secs(2);
 
 /// The accounts of a site.
 pub type Catalog = Store<Table>;
@@ -71,6 +74,15 @@ pub struct Store<T> {
     files: Mutex<BTreeMap<String, usize>>,
     changes: watch::Sender<()>,
     has_found_damage: AtomicBool,
+    listed: Mutex<Option<ListedTime>>,
+}
+
+/// A time of the directory, and when the first and the last listing with that time began.
+#[derive(Clone, Copy)]
+struct ListedTime {
+    modified: SystemTime,
+    first: Instant,
+    last: Instant,
 }
 
 impl<T: Merging> Store<T> {
@@ -83,6 +95,7 @@ impl<T: Merging> Store<T> {
             files: Mutex::default(),
             changes: watch::Sender::new(()),
             has_found_damage: AtomicBool::new(false),
+            listed: Mutex::default(),
         };
         catalog.refresh()?;
         Ok(catalog)
@@ -129,6 +142,25 @@ impl<T: Merging> Store<T> {
         if has_changed {
             self.changes.send_replace(());
         }
+    }
+
+    /// Like [`Self::refresh`], with one file call if the directory has not changed for some seconds. Blocking.
+    pub fn refresh_if_changed(&self, now: impl Fn() -> Instant) -> Result<()> {
+        let Some(directory) = self.fs.fresh_dir_metadata(&self.directory).if_present()? else {
+            return self.refresh();
+        };
+        let modified = directory.modified;
+        let last = now();
+
+        let listed = self.listed.lock().filter(|listed| listed.modified == modified);
+        if listed.is_some_and(|listed| listed.last >= listed.first + SAME_TICK) {
+            return Ok(());
+        }
+
+        self.refresh()?;
+        *self.listed.lock() =
+            Some(ListedTime { modified, first: listed.map_or(last, |listed| listed.first), last });
+        Ok(())
     }
 
     /// Reads what other nodes have written. Blocking.

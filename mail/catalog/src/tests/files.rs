@@ -77,3 +77,31 @@ fn a_home_takes_the_copy_of_only_one_account() {
     assert_eq!(written, [true, false, true]);
     assert_eq!(home_copy::read(&fs, home).unwrap(), Some(stored("ada")));
 }
+
+#[test]
+fn an_unchanged_catalog_is_checked_with_one_call_and_no_change_is_missed() {
+    let fs = Arc::new(SimFs::new(1));
+    let writer = open(&fs);
+    let reader = open(&fs);
+    #[expect(clippy::disallowed_methods, reason = "only the differences count")]
+    let start = std::time::Instant::now();
+    let refresh =
+        |seconds| reader.refresh_if_changed(|| start + std::time::Duration::from_secs(seconds)).unwrap();
+
+    // The file server's clock stands still, so these changes share a time.
+    for number in 0..2 {
+        add(&writer, number..number + 1);
+        refresh(number as u64);
+        assert_eq!(count(&reader), number + 1);
+    }
+
+    refresh(3);
+    let before = fs.operations();
+    refresh(4);
+    assert_eq!(fs.operations(), before + 1);
+
+    fs.set_now(fs.now() + std::time::Duration::from_secs(5));
+    add(&writer, 2..3);
+    refresh(5);
+    assert_eq!(count(&reader), 3);
+}

@@ -1,5 +1,6 @@
 //! The user of a submission session. The session opens no account, so no owner tells it of a deletion or a rename.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{UserName, UserRecord};
@@ -7,6 +8,8 @@ use catalog::Generation;
 
 use crate::accounts::homes::directory::AccountDirectory;
 use crate::services::Services;
+use crate::time;
+use crate::volume::io_pool::{IoClass, Whose};
 
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -36,8 +39,13 @@ impl SendingUser {
 
     /// Reads the catalog first, so that a command that has just returned at another node counts.
     pub(super) async fn has_just_left(&self, services: &Services) -> bool {
+        let directory = Arc::clone(&services.directory);
+        let refresh = move || directory.catalog.refresh_if_changed(time::now);
+
         // Sending needs no volume, so it goes on without one.
-        let _ = tokio::time::timeout(REFRESH_TIMEOUT, services.lifecycle.refresh_catalog()).await;
+        let _ =
+            tokio::time::timeout(REFRESH_TIMEOUT, services.threads.run(Whose::Node, IoClass::Site, refresh))
+                .await;
         self.has_left(&services.directory)
     }
 

@@ -44,7 +44,7 @@ mod multi_search;
 mod notify;
 mod origin;
 mod out;
-mod prefetch;
+pub(crate) mod prefetch;
 mod progress;
 mod quota;
 mod search;

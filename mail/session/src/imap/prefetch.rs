@@ -1,4 +1,4 @@
-//! Prefetches whole messages in batches for FETCH. For a short message, a separate backend request costs more
+//! Prefetches whole messages in batches. For a short message, a separate backend request costs more
 //! than the read itself.
 //!
 //! Invariants:
@@ -6,6 +6,7 @@
 //!   separately, which reports the error.
 //! - A session holds at most [`PREFETCH_BYTES_MAX`] bytes of prefetched messages.
 
+use std::borrow::Borrow;
 use std::collections::VecDeque;
 
 use account::MessageView;
@@ -16,15 +17,20 @@ use super::fetch::Message;
 /// Maximum total size of the messages in one prefetch.
 const PREFETCH_BYTES_MAX: u64 = 256 * 1024;
 
-/// Returns the next messages that fit into one prefetch, or `None` if fewer than two do.
-pub(super) fn next(batch: &VecDeque<Message>) -> Option<Vec<MessageView>> {
+/// Returns the first messages that fit into one prefetch, or `None` if fewer than two do.
+pub(crate) fn fitting<V: Borrow<MessageView>>(views: impl Iterator<Item = V>) -> Option<Vec<MessageView>> {
     let mut octets = 0;
-    let fits = |message: &&Message| {
-        octets += message.view.wire_size;
-        message.ahead.is_none() && octets <= PREFETCH_BYTES_MAX
+    let fits = |view: &V| {
+        octets += view.borrow().wire_size;
+        octets <= PREFETCH_BYTES_MAX
     };
-    let views: Vec<_> = batch.iter().take_while(fits).map(|message| message.view.clone()).collect();
+    let views: Vec<_> = views.take_while(fits).map(|view| view.borrow().clone()).collect();
     (views.len() > 1).then_some(views)
+}
+
+/// The next messages of a FETCH that are to be prefetched.
+pub(super) fn next(batch: &VecDeque<Message>) -> Option<Vec<MessageView>> {
+    fitting(batch.iter().take_while(|message| message.ahead.is_none()).map(|message| &message.view))
 }
 
 /// Splits the concatenated `octets` among the first `count` messages.

@@ -11,6 +11,7 @@
 mod export;
 mod login;
 mod maildrop;
+mod read_ahead;
 mod transfer;
 
 use std::sync::Arc;
@@ -73,6 +74,7 @@ pub struct Pop3 {
     /// Canonical user name, after login.
     user: Option<String>,
     maildrop: Maildrop,
+    ahead: read_ahead::ReadAhead,
     errors: u32,
     tally: CommandTally,
     login_failures: u32,
@@ -156,6 +158,7 @@ impl Pop3 {
             is_moving: false,
             frozen: false,
             latest: None,
+            ahead: Default::default(),
             closed: false,
         }
     }

@@ -5,6 +5,7 @@
 
 use codec::pop3::{Code, DotStuffer, Top};
 
+use super::read_ahead::Supply;
 use super::{Pop3, State};
 use crate::{BackendRequest, CloseReason, Read, ReadFailed, Ticket};
 
@@ -36,8 +37,8 @@ pub(super) struct Retrieval {
     offset: u64,
     /// The message size that LIST reports.
     size: u64,
-    /// The pending read's ticket and length.
-    pending_read: Option<(Ticket, u32)>,
+    supply: Supply,
+    pending_read: Option<Ticket>,
     top: Option<Top>,
     stuffer: DotStuffer,
     /// Finds the end of the header.
@@ -47,7 +48,7 @@ pub(super) struct Retrieval {
 
 impl Retrieval {
     pub(super) fn pending_ticket(&self) -> Option<Ticket> {
-        self.pending_read.map(|(ticket, _)| ticket)
+        self.pending_read
     }
 
     pub(super) fn command(&self) -> &'static str {
@@ -145,6 +146,7 @@ impl Pop3 {
             number,
             offset: 0,
             size,
+            supply: self.ahead.supply(&self.maildrop, number, CHUNK.into()),
             pending_read: None,
             top: lines.map(Top::new),
             stuffer: DotStuffer::new(),
@@ -155,24 +157,31 @@ impl Pop3 {
 
     /// Requests the next chunk, if there is output capacity.
     pub(super) fn retrieve_step(&mut self) -> bool {
-        let State::Sending(sending) = &self.state else { return false };
+        let State::Sending(sending) = &mut self.state else { return false };
         if sending.pending_read.is_some() || !self.out.has_capacity(CHUNK_RESERVE) {
             return false;
         }
 
         let number = sending.number;
-        let offset = sending.offset;
-        let length = sending.read_len();
         let (Some(mailbox), Ok(message)) = (self.maildrop.mailbox(), self.maildrop.message(number)) else {
             self.close(CloseReason::Failed(format!("message {number} is not in its maildrop")));
             return false;
         };
 
-        let ticket =
-            self.out.request(BackendRequest::Read(Read::Octets { mailbox, message, offset, length }));
-        if let State::Sending(sending) = &mut self.state {
-            sending.pending_read = Some((ticket, length));
-        }
+        let read = match &sending.supply {
+            Supply::Held(octets) => {
+                let octets = octets.clone();
+                if let State::Sending(sending) = std::mem::replace(&mut self.state, State::Commands) {
+                    self.send_octets(sending, &octets, u64::MAX);
+                }
+                return true;
+            }
+            Supply::Together(messages) => Read::Whole { mailbox, messages: messages.clone() },
+            Supply::Alone => {
+                Read::Octets { mailbox, message, offset: sending.offset, length: sending.read_len() }
+            }
+        };
+        sending.pending_read = Some(self.out.request(BackendRequest::Read(read)));
         false
     }
 
@@ -181,12 +190,22 @@ impl Pop3 {
         mut sending: Box<Retrieval>,
         octets: Result<bytes::Bytes, ReadFailed>,
     ) {
-        let octets = match octets {
-            Ok(octets) => octets,
-            Err(failed) => return self.unreadable(&sending, &failed),
-        };
+        sending.pending_read = None;
+        if let Supply::Together(messages) = &sending.supply {
+            sending.supply = self.ahead.hold(messages, octets.unwrap_or_default());
+            self.state = State::Sending(sending);
+            return;
+        }
 
-        let asked = sending.pending_read.take().map_or(0, |(_, length)| u64::from(length));
+        let asked = sending.read_len().into();
+        match octets {
+            Ok(octets) => self.send_octets(sending, &octets, asked),
+            Err(failed) => self.unreadable(&sending, &failed),
+        }
+    }
+
+    /// `asked` is the length of the read.
+    fn send_octets(&mut self, mut sending: Box<Retrieval>, octets: &[u8], asked: u64) {
         let received = octets.len() as u64;
         sending.offset += received;
         if received == 0 && sending.offset < sending.size {
@@ -202,8 +221,8 @@ impl Pop3 {
         }
 
         let part = match &mut sending.top {
-            Some(top) => top.cut(&octets),
-            None => &octets,
+            Some(top) => top.cut(octets),
+            None => octets,
         };
         let start = self.out.text.len();
         sending.stuffer.push(part, &mut self.out.text);

@@ -29,6 +29,7 @@ pub(crate) struct Maildrop {
     pub(crate) unseen: BTreeMap<u32, Vec<u8>>,
     pub(crate) uidls: BTreeMap<u32, &'static str>,
     pub(crate) removed: Vec<u32>,
+    pub(crate) reads: usize,
     /// The number of times the account's bucket was granted again, which determines the epoch.
     pub(crate) grants: u32,
     pub(crate) lock: Option<LockRefused>,
@@ -199,6 +200,16 @@ impl Maildrop {
     }
 
     fn read(&mut self, read: Read) -> BackendReply {
+        self.reads += 1;
+        if let Read::Whole { messages, .. } = &read {
+            let whole = messages.iter().map_while(|message| {
+                let uid = message.uid.get();
+                let is_sound = !self.readable.contains_key(&uid);
+                self.messages.get(&uid).filter(|octets| is_sound && octets.len() as u64 == message.wire_size)
+            });
+            return BackendReply::Read(ReadReply::Octets(Ok(whole.flatten().copied().collect())));
+        }
+
         let Read::Octets { mailbox, message, offset, length } = read else {
             panic!("POP3 reads octets only")
         };

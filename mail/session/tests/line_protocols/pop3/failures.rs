@@ -229,3 +229,33 @@ fn an_unsolicited_backend_reply_is_ignored() {
     assert_eq!(world.command("NOOP"), "+OK\r\n");
     assert!(world.session.wants_input());
 }
+
+#[test]
+fn reading_ahead_changes_no_response() {
+    let maildrop = || {
+        let mut world = World::new();
+        for uid in 1..=40 {
+            world
+                .backend
+                .messages
+                .insert(uid, message_of(if uid == 30 { 100_000 } else { 100 + uid as usize }));
+        }
+        world.backend.readable.insert(9, (0, Err(ReadFailed::Gone)));
+        world.backend.readable.insert(17, (0, Err(ReadFailed::Failed("bad sector".to_owned()))));
+        world.logged_in()
+    };
+    let run = |world: &mut World, command: &str| {
+        world.feed(command.as_bytes());
+        world.take_output()
+    };
+
+    for numbers in [Vec::from_iter(1..=41), Vec::from_iter((1..=40).rev())] {
+        let mut in_a_row = maildrop();
+        for number in numbers {
+            let command =
+                if number % 3 == 0 { format!("TOP {number} 0\r\n") } else { format!("RETR {number}\r\n") };
+            assert_eq!(run(&mut in_a_row, &command), run(&mut maildrop(), &command), "{command}");
+        }
+        assert!(in_a_row.backend.reads < 25, "{}", in_a_row.backend.reads);
+    }
+}

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use account::api::{EditFlags, FlagEdit, Reply};
-use account::{Change, MessageView};
+use account::{Change, MessageFlags};
 use codec::imap::command::{StoreAction, StoreCommand};
 use codec::imap::{Code, Tag};
 use model::{Flag, ModSeq, SystemFlag, Uid};
@@ -31,7 +31,7 @@ impl PendingStore {
     }
 
     /// Whether the client can derive the new flags by applying its edit to the flags it already knows.
-    fn is_predictable(&self, before: &MessageView, after: &MessageView) -> bool {
+    fn is_predictable(&self, before: &MessageFlags, after: &MessageFlags) -> bool {
         let mut expected = match self.edit {
             // The guest's rights may have restricted the edit.
             FlagEdit::ReplaceWithin(_) => return false,
@@ -137,7 +137,7 @@ impl Imap {
         let mut new_keyword = false;
         let mut stored = Vec::new();
         for uid in &store.uids {
-            let Some(after) = latest.by_known_uid(*uid) else {
+            let Some(after) = latest.flags_of_known(*uid) else {
                 missing = true;
                 continue;
             };
@@ -145,9 +145,9 @@ impl Imap {
                 continue;
             }
 
-            new_keyword |= selected.learn_keywords(after.keywords.as_deref().unwrap_or_default());
+            new_keyword |= selected.learn_keywords(after.keywords());
             stored.push(*uid);
-            let foreseen = || held.by_uid(*uid).is_some_and(|before| store.is_predictable(&before, &after));
+            let foreseen = || held.flags_of(*uid).is_some_and(|before| store.is_predictable(&before, &after));
             if !store.silent || foreseen() {
                 selected.mark_reported(*uid, after.modseq);
             } else {

@@ -14,7 +14,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use account::snapshot::Changes;
-use account::{MailboxView, MessageFlags, MessageView, Snapshot};
+use account::{MailboxView, MessageFlags, Snapshot};
 use bytes::BytesMut;
 use codec::imap::notify::Event;
 use codec::imap::{Code, Encoder, FetchWriter, Status};
@@ -300,8 +300,8 @@ pub(super) fn flag_names(message: &MessageFlags) -> impl Iterator<Item = &str> {
     message.flags.iter().map(|flag| -> &str { flag.as_str() }).chain(keywords)
 }
 
-pub(super) fn flags_of(message: &MessageView) -> Vec<Flag> {
-    let keywords = message.keywords.as_deref().unwrap_or_default();
+pub(super) fn flags_of(message: &MessageFlags) -> Vec<Flag> {
+    let keywords = message.keywords();
     message.flags.iter().map(Flag::System).chain(keywords.iter().cloned().map(Flag::Keyword)).collect()
 }
 

@@ -1,6 +1,6 @@
 //! Segments: the files in which one owner writes one account's operations.
 //!
-//! A segment has its `Epoch` in its name and only ever has one writer (L-FN1). The next owner starts a new
+//! A segment has its `Epoch` in its name and only ever has one writer at a time (L-FN1). The next epoch starts a new
 //! segment, whose header pins this one by name, length and hash (L-FN2).
 //!
 //! Invariants:
@@ -245,6 +245,38 @@ impl Writer {
             dead: false,
             last: None,
             preallocated: 0,
+        })
+    }
+
+    /// Continues the segment of an earlier writer with the same epoch, whose last sync has returned `mark`. Returns
+    /// `None` if the file does not end there, so that the owner must start the next segment.
+    pub fn resume(fs: Arc<dyn Fs>, directory: &Path, mark: Mark) -> Option<Self> {
+        let path = directory.join(mark.name().to_string());
+        let file = fs.open_write(&path).ok()?;
+
+        // The spare byte shows a longer file.
+        let mut bytes = vec![0; mark.length as usize + 1];
+        let length = file.read_at(&mut bytes, 0).ok().filter(|length| *length == mark.length as usize)?;
+
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&bytes[..length]);
+        let (header, _) =
+            Header::decode(&bytes).ok().filter(|_| truncate_hash(&hasher.finalize()) == mark.hash)?;
+
+        Some(Self {
+            records: u32::try_from((mark.lsn + 1).checked_sub(header.first_lsn)?).ok()?,
+            fs,
+            path,
+            file: Some(file),
+            header,
+            buffer: Vec::new(),
+            hasher,
+            synced: mark.length,
+            mark: Some(mark),
+            lsn: mark.lsn,
+            dead: false,
+            last: None,
+            preallocated: u64::from(mark.length).next_multiple_of(PREALLOCATE_BYTES),
         })
     }
 

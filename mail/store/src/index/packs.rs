@@ -119,9 +119,9 @@ fn fill(fs: &dyn Fs, path: &Path, octets: Range<u64>, pages: &SpillFile, table: 
     let pack = SpillFile::create(fs, path)?;
     for offset in octets.clone().step_by(PIECE_BYTES as usize) {
         let piece = pages.octets(offset, PIECE_BYTES.min(octets.end - offset) as usize);
-        let cut = || Error::new("read", pages.file.path(), std::io::ErrorKind::UnexpectedEof.into());
+        let cut = || Error::new("read", pages.path(), std::io::ErrorKind::UnexpectedEof.into());
         pack.append(&piece.ok_or_else(cut)?)?;
     }
     pack.set_table(table)?;
-    pack.file.sync()
+    pack.sync()
 }

@@ -1,4 +1,4 @@
-//! The spill file, in which a node keeps the pages of a large account that are not in memory.
+//! The spill file, in which a node keeps the pages of an account that are not in memory.
 //!
 //! The file is in the node's `state_dir` and is only a copy of checkpoint data. Its contents reach other
 //! nodes as [packs](super::packs).
@@ -12,20 +12,28 @@
 //! Layout, little-endian: a magic with the version; the page table's offset (8 bytes), length (4) and CRC32 (4);
 //! 16 unused bytes; then the pages.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, BufMut};
 use model::spill::Extent;
-use nfs_compat::{File, Fs, Result};
+use nfs_compat::{Error, File, Fs, Result};
+use parking_lot::RwLock;
 
 const MAGIC: &[u8; 8] = b"RoostPg1";
 const ROOT_BYTES: usize = 8 + 4 + 4;
 pub(super) const HEAD_BYTES: usize = MAGIC.len() + 2 * ROOT_BYTES;
 
 pub struct SpillFile {
-    pub(super) file: Box<dyn File>,
+    path: PathBuf,
+    contents: RwLock<Contents>,
     end: AtomicU64,
+}
+
+enum Contents {
+    Open(Box<dyn File>),
+    /// A copy of the closed file, which can only be read.
+    InMemory(Vec<u8>),
 }
 
 impl SpillFile {
@@ -34,7 +42,7 @@ impl SpillFile {
         fs.unlink_auxiliary(path).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })?;
         let file = fs.create(path)?;
         file.write_at(&[&MAGIC[..], &[0; 2 * ROOT_BYTES]].concat(), 0)?;
-        Ok(Self { file, end: AtomicU64::new(HEAD_BYTES as u64) })
+        Ok(Self::with_length(file, HEAD_BYTES as u64))
     }
 
     pub fn open(fs: &dyn Fs, path: &Path) -> Result<Self> {
@@ -54,7 +62,43 @@ impl SpillFile {
     }
 
     fn of(file: Box<dyn File>) -> Result<Self> {
-        Ok(Self { end: AtomicU64::new(file.metadata()?.length), file })
+        let length = file.metadata()?.length;
+        Ok(Self::with_length(file, length))
+    }
+
+    fn with_length(file: Box<dyn File>, length: u64) -> Self {
+        Self { path: file.path().to_owned(), contents: Contents::Open(file).into(), end: length.into() }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Reads the whole file and closes it. Later writes fail. A file that cannot be read stays open.
+    pub fn move_to_memory(&self) {
+        if self.is_open()
+            && let Ok(length) = usize::try_from(self.length())
+            && let Some(octets) = self.octets(0, length)
+        {
+            *self.contents.write() = Contents::InMemory(octets);
+        }
+    }
+
+    pub fn is_open(&self) -> bool {
+        matches!(*self.contents.read(), Contents::Open(_))
+    }
+
+    fn with_file(&self, write: impl FnOnce(&dyn File) -> Result<()>) -> Result<()> {
+        match &*self.contents.read() {
+            Contents::Open(file) => write(&**file),
+            Contents::InMemory(_) => {
+                Err(Error::new("write", &self.path, std::io::Error::other("the file is closed")))
+            }
+        }
+    }
+
+    pub(super) fn sync(&self) -> Result<()> {
+        self.with_file(|file| file.sync())
     }
 
     /// Reserves a hole up to `offset` for pages that are fetched later.
@@ -64,7 +108,7 @@ impl SpillFile {
 
     /// Writes bytes into the reserved hole.
     pub fn fill(&self, octets: &[u8], offset: u64) -> Result<()> {
-        self.file.write_at(octets, offset)
+        self.with_file(|file| file.write_at(octets, offset))
     }
 
     /// Returns the length in bytes.
@@ -74,7 +118,7 @@ impl SpillFile {
 
     pub fn append(&self, octets: &[u8]) -> Result<Extent> {
         let offset = self.end.fetch_add(octets.len() as u64, Ordering::Relaxed);
-        self.file.write_at(octets, offset)?;
+        self.fill(octets, offset)?;
         // A length that overflows u32 is stored as 0, so the data is never read back.
         Ok(Extent {
             offset,
@@ -94,7 +138,7 @@ impl SpillFile {
         head.put_u64_le(offset);
         head.put_u32_le(length);
         head.put_u32_le(checksum);
-        self.file.write_at(&head, MAGIC.len() as u64)
+        self.fill(&head, MAGIC.len() as u64)
     }
 
     /// Reads the page table, which is empty if it was never set. Returns `None` if the file is corrupt.
@@ -113,11 +157,19 @@ impl SpillFile {
         if offset.checked_add(length as u64)? > self.length() {
             return None;
         }
+
+        let contents = self.contents.read();
+        let file = match &*contents {
+            Contents::Open(file) => file,
+            Contents::InMemory(all) => {
+                return all.get(usize::try_from(offset).ok()?..)?.get(..length).map(Vec::from);
+            }
+        };
+
         let mut octets = vec![0; length];
         let mut filled = 0;
         while filled < length {
-            filled += self
-                .file
+            filled += file
                 .read_at(&mut octets[filled..], offset + filled as u64)
                 .ok()
                 .filter(|count| *count > 0)?;

@@ -86,6 +86,8 @@ pub(crate) struct CommitLog {
     node: u8,
     fencing: Fencing,
     writer: Option<Writer>,
+    /// Where the previous owner closed the journal, if that had the same epoch.
+    resumable: Option<Mark>,
     /// The commit point.
     mark: Option<Mark>,
     /// Covers all submitted records and everything before them.
@@ -144,6 +146,7 @@ impl CommitLog {
             node,
             fencing,
             writer: None,
+            resumable: None,
             mark: found.mark,
             high_water,
             checkpoint: found.checkpoint,
@@ -204,6 +207,20 @@ impl CommitLog {
         if let Some(writer) = &mut self.writer {
             writer.close_file();
         }
+    }
+
+    /// Lets the first commit continue the last segment, if this epoch has written it. The previous owner must have
+    /// closed the account in good order.
+    pub(crate) fn allow_resume(&mut self) {
+        self.resumable =
+            self.mark.filter(|mark| mark.epoch == self.fencing.epoch && Some(mark.name()) == self.newest);
+    }
+
+    fn resume_segment(&mut self) {
+        let is_last = |mark: &Mark| Some(*mark) == self.mark && Some(mark.name()) == self.newest;
+        let Some(mark) = self.resumable.take().filter(is_last) else { return };
+
+        self.writer = Writer::resume(Arc::clone(&self.fs), &self.journal, mark);
     }
 
     /// Whether the last segment is missing, or ends before the commit point.
@@ -283,6 +300,10 @@ impl CommitLog {
 
     /// Commits records. On success they are durable and, on a shared volume, witnessed.
     pub(crate) fn commit(&mut self, records: &[Record]) -> Result<(), CommitFailure> {
+        // Without records, only a new segment changes the witness.
+        if !records.is_empty() {
+            self.resume_segment();
+        }
         if self.writer.as_ref().is_some_and(|writer| writer.len() > SEGMENT_BYTES_HIGH || writer.is_dead()) {
             self.writer = None;
         }

@@ -16,6 +16,7 @@ use crate::owner::persist::commit::CommitFailure;
 use crate::owner::persist::writeback::RETRY_US;
 use crate::owner::recovery::outside_stores::Postponed;
 use crate::owner::replica::outbound::OutboundBuffer;
+use crate::owner::state::paging::PagingState;
 
 pub(crate) const DAY_US: u64 = 24 * 3600 * 1_000_000;
 /// More records than this since the last checkpoint justify another before a handover.
@@ -120,13 +121,14 @@ impl Owner {
 
     /// Whether the owner keeps a descriptor even while it rests.
     pub fn keeps_a_file_open(&self) -> bool {
-        self.image.paging.is_some()
+        self.image.paging.as_ref().is_some_and(PagingState::needs_descriptor)
     }
 
     /// An estimate of the memory that the account takes while it rests.
     pub fn memory_bytes(&self) -> u64 {
         let message_bytes = if self.image.paging.is_some() { PAGED_MESSAGE_BYTES } else { MESSAGE_BYTES };
         ACCOUNT_BYTES
+            + self.image.paging.as_ref().map_or(0, PagingState::file_bytes_in_memory)
             + self.snapshot.mailboxes.len() as u64 * MAILBOX_BYTES
             + self.image.state.entry_count() as u64 * message_bytes
             + self.image.expunged.len() as u64 * RETAINED_MESSAGE_BYTES

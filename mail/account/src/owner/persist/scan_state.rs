@@ -25,7 +25,7 @@ use crate::owner::Owner;
 use crate::owner::persist::clean_close::{StoredMark, stored_mark};
 use crate::owner::persist::sweep::SweepTimes;
 use crate::owner::state::options;
-use crate::owner::state::paging::SPILLED_MESSAGES_MIN;
+use crate::owner::state::paging::EVICTED_NAMES_MIN;
 use crate::owner::state::writeback_queue::ListEnd;
 
 const VERSION: u8 = 2;
@@ -123,7 +123,7 @@ impl Owner {
 
         let mailboxes = self.existing_mailboxes();
         if let Some(maildir) = self.setup.format.maildir() {
-            let large = self.setup.paging.as_ref().map_or(SPILLED_MESSAGES_MIN, |paging| paging.messages_min);
+            let large = self.setup.paging.as_ref().map_or(EVICTED_NAMES_MIN, |paging| paging.names_min);
             state.directories = maildir.directory_times(large, &|id| !self.scan.unmatched.contains(&id));
             state.root = maildir.root_time(&mailboxes).filter(|_| self.scan.has_all_mailboxes);
 
@@ -163,6 +163,7 @@ impl Owner {
         self.rest.scan_state_hash = Some(journal::content_hash(&bytes[..bytes.len() - rest.len()]));
         self.timers.sweep.times = state.sweep;
         self.scan.saved_writer = state.writer;
+        self.log.allow_resume();
         self.image.writeback.list_ends = state.list_ends;
         self.scan.saved_times = Some(PendingTimes { mark, directories: state.directories });
         for (mailbox, uid) in state.recent {

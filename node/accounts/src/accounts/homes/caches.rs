@@ -1,4 +1,4 @@
-//! Per-account cache files in `state_dir/cache`: parsed message fields, the paged index of a large account, and a
+//! Per-account cache files in `state_dir/cache`: parsed message fields, the paged index, and a
 //! directory with the text of attachments.
 //!
 //! Invariants:
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use account::owner::state::paging::{PageUnreadable, PagingOptions, SPILLED_MESSAGES_MIN};
+use account::owner::state::paging::{EVICTED_NAMES_MIN, PageUnreadable, PagingOptions, SPILLED_MESSAGES_MIN};
 use account::reader::cache::FieldCache;
 use async_trait::async_trait;
 use jobs::{Job, Next, Trigger};
@@ -83,7 +83,13 @@ pub fn of_account(
     let path = pages(directory, account);
     mark_used(&**fs, directory, account);
 
-    let paging = PagingOptions { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };
+    let paging = PagingOptions {
+        fs: Arc::clone(fs),
+        path,
+        messages_min: SPILLED_MESSAGES_MIN,
+        names_min: EVICTED_NAMES_MIN,
+        may_block,
+    };
     (Arc::new(FieldCache::new(Arc::clone(cache_fs), fields(directory, account))), paging)
 }
 
@@ -120,7 +126,7 @@ fn may_block(work: &mut dyn FnMut()) {
     }
 }
 
-/// Invalidates the account's page file. Most accounts have none.
+/// Invalidates the account's page file. A small account has none.
 pub fn invalidate_pages(fs: &dyn Fs, directory: &Path, account: AccountId) {
     SpillFile::invalidate(fs, &pages(directory, account));
 }

@@ -40,8 +40,12 @@ use shared_packs::PackedRanges;
 
 pub use read::PageUnreadable;
 
-/// Decoding the checkpoint of a smaller account costs less than opening its page file.
-pub const SPILLED_MESSAGES_MIN: usize = 300;
+/// A smaller account gets a checkpoint at every close, and writing its pages too would cost more than they save.
+pub const SPILLED_MESSAGES_MIN: usize = 100;
+/// A mailbox with fewer files keeps their names in memory.
+pub const EVICTED_NAMES_MIN: usize = 300;
+/// A page file up to this length moves into memory when the account closes its files.
+const IN_MEMORY_BYTES_MAX: u64 = 256 << 10;
 /// Pages unused for this long are evicted within another such period.
 pub(crate) const IDLE_US: u64 = 30_000_000;
 /// More idle dirty pages than this trigger a checkpoint, so that they can be evicted.
@@ -56,9 +60,10 @@ const RELEASE: &str = env!("CARGO_PKG_VERSION");
 pub struct PagingOptions {
     pub fs: Arc<dyn Fs>,
     pub path: PathBuf,
-    /// An account with fewer messages stays entirely in memory. The same limit applies to a mailbox's cached
-    /// file names.
+    /// An account with fewer messages stays entirely in memory.
     pub messages_min: usize,
+    /// The same limit for the cached file names of a mailbox.
+    pub names_min: usize,
     /// Runs work that may block on the mail volume, from a thread that other tasks may depend on. Unwinds
     /// with [`PageUnreadable`] if too many threads are blocked already.
     pub may_block: fn(&mut dyn FnMut()),
@@ -67,7 +72,7 @@ pub struct PagingOptions {
 impl PagingOptions {
     /// Options that page every account, for callers whose threads may always block.
     pub fn page_everything(fs: Arc<dyn Fs>, path: PathBuf) -> Self {
-        Self { fs, path, messages_min: 0, may_block: |work| work() }
+        Self { fs, path, messages_min: 0, names_min: 0, may_block: |work| work() }
     }
 
     fn has_space_for(&self, bytes: u64) -> bool {
@@ -221,7 +226,7 @@ impl AccountImage {
             // Start a new file for an account that has shrunk, so that it leaves no packs behind.
             let has_shrunk =
                 entries < needed.entries / 2 || self.links.is_empty() && !packed.packs.is_empty();
-            !copy.is_damaged() && copy.file.length() / 2 < needed.length && !has_shrunk
+            copy.file.is_open() && !copy.is_damaged() && copy.file.length() / 2 < needed.length && !has_shrunk
         };
         let begins = !self.paging.as_ref().is_some_and(is_good);
         let wanted = if begins { entries as u64 * MESSAGE_BYTES } else { 0 };
@@ -305,6 +310,22 @@ impl PagingState {
         self.stamps.get(&file.name).is_some_and(|was| *was != change_times(setup, &file.name))
     }
 
+    /// Gives up the descriptor of a short page file. The next checkpoint starts a new file.
+    pub(crate) fn close_if_short(&self) {
+        if !self.needs_descriptor() {
+            self.copy.file.move_to_memory();
+        }
+    }
+
+    pub(crate) fn needs_descriptor(&self) -> bool {
+        self.copy.file.length() > IN_MEMORY_BYTES_MAX || !self.copy.unfetched().is_empty()
+    }
+
+    /// The memory that the copy of a closed page file takes.
+    pub(crate) fn file_bytes_in_memory(&self) -> u64 {
+        if self.copy.file.is_open() { 0 } else { self.copy.file.length() }
+    }
+
     /// Sets the checkpoint from which unreadable pages are rebuilt.
     pub(crate) fn set_checkpoint(&self, pin: CheckpointPin) {
         self.copy.origin.set(pin);
@@ -343,7 +364,7 @@ impl Owner {
             pages.sweep(&mut EvictionSweep::default());
         }
         if let Some(maildir) = self.setup.format.maildir() {
-            maildir.evict_names(spilling.messages_min, u64::MAX);
+            maildir.evict_names(spilling.names_min, u64::MAX);
         }
         paging.copy.origin.release();
     }
@@ -364,7 +385,7 @@ impl Owner {
             pages.sweep(&mut sweep);
         }
         if let Some(maildir) = self.setup.format.maildir() {
-            maildir.evict_names(spilling.messages_min, now.unix_us);
+            maildir.evict_names(spilling.names_min, now.unix_us);
         }
         paging.copy.origin.release();
         if let Some(cache) = &self.setup.cache {

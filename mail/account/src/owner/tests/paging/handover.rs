@@ -108,6 +108,7 @@ fn each_owner_packs_its_changed_pages_and_old_packs_are_removed() {
     assert!((60..80).contains(&short), "{short}");
     let after = picture(&world.open());
     world.paging.messages_min = usize::MAX;
+    world.paging.names_min = usize::MAX;
     packs(&world).iter().for_each(|pack| volume.unlink(pack).unwrap());
     switch_node(&mut world);
     assert_eq!(picture(&world.open()), after, "as the checkpoints have it");

@@ -29,6 +29,7 @@ fn large(kind: StoreKind) -> (World, SimFs, Picture) {
 fn large_on(volume: Volume, kind: StoreKind) -> (World, SimFs, Picture) {
     let (mut world, disk) = (World::new(volume), SimFs::new(9));
     (world.kind, world.paging.fs, world.paging.messages_min) = (kind, Arc::new(disk.clone()), 1000);
+    world.paging.names_min = 1000;
     world.limits.whole_checkpoint_bytes = 10_000;
     let mut owner = world.open();
     world.run(&mut owner, Change::Create { name: name("other"), special_use: None });

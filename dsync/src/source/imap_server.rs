@@ -361,7 +361,7 @@ impl ImapSource {
                     let wanted = asked.iter_mut().find(|bringing| bringing.uids.binary_search(&uid).is_ok());
                     if let Some(bringing) = wanted {
                         let dates = SourceDates { internal: internal_date, saved: save_date };
-                        bringing.arriving.push((uid, dates, spooling.finish(complete)));
+                        bringing.arriving.push((uid, dates, spooling.finish(complete)?));
                     }
                 }
                 Event::Done(done, refused) => {

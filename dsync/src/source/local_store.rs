@@ -37,6 +37,8 @@ use crate::listing::{
 use crate::run::{SyncEnvironment, SyncError};
 
 pub(crate) const READ_BYTES: usize = 256 << 10;
+/// Handing a job to another thread costs more than reading a short message.
+const MESSAGES_PER_JOB: usize = 25;
 
 pub(crate) struct StoreSource {
     environment: SyncEnvironment,
@@ -209,25 +211,28 @@ impl StoreSource {
         let found = self.scanned().await?;
         let mut arrived = Vec::with_capacity(uids.len());
         let mut refused = None;
-        for uid in uids.iter().copied() {
+        // A throttled source pauses after each message.
+        for some in uids.chunks(if self.throttle.is_some() { 1 } else { MESSAGES_PER_JOB }) {
             let fs = Arc::clone(&self.environment.fs);
             let found = Arc::clone(&found);
-            let incoming = spooling.begin();
+            let wanted: Vec<_> = some.iter().map(|uid| (*uid, spooling.begin())).collect();
             let name = mailbox.path.clone();
             let uidl_format = Arc::clone(&self.environment.uidl_format);
-            let copy = move || found.copy(&*fs, &name, uid, (incoming, &uidl_format));
+            let copy = move |(uid, incoming)| found.copy(&*fs, &name, uid, (incoming, &uidl_format));
+            let copy_all = move || wanted.into_iter().filter_map(copy).collect::<Vec<_>>();
 
-            match self.environment.volume.run(IoClass::Command, copy).await? {
-                None => {}
-                Some(Ok(message)) => {
-                    if let Some(pace) = &mut self.throttle {
-                        pace.consume(message.body.size).await;
+            for copied in self.environment.volume.run(IoClass::Command, copy_all).await? {
+                match copied {
+                    Ok(message) => {
+                        if let Some(pace) = &mut self.throttle {
+                            pace.consume(message.body.size).await;
+                        }
+                        arrived.push(message);
                     }
-                    arrived.push(message);
+                    // A full local volume is not a fault of the source, so it ends the run.
+                    Err(error) if error.is_full() => return Err(error.into()),
+                    Err(error) => refused = Some(error.to_string()),
                 }
-                // A full local volume is not a fault of the source, so it ends the run.
-                Some(Err(error)) if error.is_full() => return Err(error.into()),
-                Some(Err(error)) => refused = Some(error.to_string()),
             }
         }
         Ok((arrived, refused))

@@ -48,19 +48,29 @@ impl ImportSpool {
         Ok(self.volume.run(IoClass::Command, write).await??)
     }
 
-    /// Syncs the message to disk in the background, so that further messages can be received.
-    pub(crate) fn finish(&self, incoming: Incoming) -> PendingSpoolSync {
+    /// A message that cannot stay in memory is synced in the background, so that further ones can be received.
+    pub(crate) fn finish(&self, incoming: Incoming) -> Result<PendingSpoolSync, SyncError> {
+        if incoming.may_stay_in_memory() {
+            return Ok(PendingSpoolSync::Needless(Box::new(incoming.complete()?)));
+        }
+
         let volume = Arc::clone(&self.volume);
         let finish = async move { volume.run(IoClass::Command, move || incoming.finish()).await };
-        PendingSpoolSync(tokio::spawn(finish))
+        Ok(PendingSpoolSync::Running(tokio::spawn(finish)))
     }
 }
 
-/// A message that is being synced to disk.
-pub(crate) struct PendingSpoolSync(JoinHandle<Result<nfs_compat::Result<Spooled>, NotRun>>);
+/// A complete message that may still be on its way to the disk.
+pub(crate) enum PendingSpoolSync {
+    Needless(Box<Spooled>),
+    Running(JoinHandle<Result<nfs_compat::Result<Spooled>, NotRun>>),
+}
 
 impl PendingSpoolSync {
     pub(crate) async fn wait(self) -> Result<Spooled, SyncError> {
-        Ok(self.0.await.map_err(|_| NotRun::Died)???)
+        match self {
+            Self::Needless(message) => Ok(*message),
+            Self::Running(sync) => Ok(sync.await.map_err(|_| NotRun::Died)???),
+        }
     }
 }

@@ -20,6 +20,7 @@ pub mod read_only;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded;
 pub mod spool;
+mod spool_memory;
 pub mod strays;
 mod text;
 pub mod transform;

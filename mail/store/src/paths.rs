@@ -59,8 +59,6 @@ pub struct StorageOptions {
     pub generation: u64,
     /// Whether a new account keeps its messages in the bucket.
     pub prefers_objects: bool,
-    /// Whether the store is on another volume than the spool, and so cannot link its files.
-    pub is_apart_from_spool: bool,
     pub mbox: Option<MboxStore>,
     pub name_escape: NameEscape,
     /// The file in which Dovecot has kept the account's METADATA.

@@ -25,6 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::body::Body;
 use crate::dovecot::dbox::read_at;
+use crate::spool_memory::{HeldOctets, SpoolMemory};
 use crate::transform::{DecodedBody, Encoder, Encoding, Magic};
 
 /// Bytes buffered before the file is created, and between writes.
@@ -55,7 +56,7 @@ pub struct Spooled {
 /// Where a spooled message is currently stored.
 enum SpoolState {
     /// Only in memory.
-    Octets(Arc<Vec<u8>>),
+    Octets(HeldOctets),
     /// In an unsynced file.
     Written(Box<dyn File>, Vec<WrittenChunk>),
     Stable,
@@ -66,7 +67,7 @@ enum SpoolState {
 impl SpoolState {
     fn octets(&self) -> Option<Arc<Vec<u8>>> {
         match self {
-            Self::Octets(octets) => Some(Arc::clone(octets)),
+            Self::Octets(held) => Some(Arc::clone(&held.octets)),
             Self::Written(..) | Self::Stable | Self::Lost(_) => None,
         }
     }
@@ -254,7 +255,7 @@ impl Spooled {
     fn ensure_file(&self) -> Result<MutexGuard<'_, SpoolState>> {
         let mut held = self.held.lock();
         match &*held {
-            SpoolState::Octets(octets) => {
+            SpoolState::Octets(HeldOctets { octets, .. }) => {
                 let octets = &self.encode(octets)?;
                 self.stored_size.get_or_init(|| octets.len() as u64);
                 let written = create(&*self.fs, &self.path).and_then(|file| {
@@ -389,6 +390,7 @@ pub struct Spool {
     /// Makes names unique within this run; `run` makes them unique among runs.
     next: AtomicU64,
     run: u64,
+    memory: SpoolMemory,
     /// Set if the startup sweep failed and must be retried.
     unswept: Option<EarlierRuns>,
 }
@@ -408,7 +410,16 @@ impl Spool {
         }
         let unswept = swept.is_err().then_some(earlier);
         let removal = Removal::AtOnce(Arc::clone(&fs));
-        Self { fs, directory, removal, next: AtomicU64::new(0), run, unswept, encoding: Encoding::default() }
+        Self {
+            fs,
+            directory,
+            removal,
+            next: AtomicU64::new(0),
+            run,
+            memory: SpoolMemory::default(),
+            unswept,
+            encoding: Encoding::default(),
+        }
     }
 
     pub fn with_encoding(self, encoding: Encoding) -> Self {
@@ -466,12 +477,18 @@ impl Spool {
         incoming.write(octets).and_then(|()| incoming.complete()).ok()
     }
 
+    /// Whether complete messages may go on waiting in memory.
+    pub fn has_spare_memory(&self) -> bool {
+        self.memory.has_room()
+    }
+
     /// Begins a message.
     pub fn begin(&self) -> Incoming {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         Incoming {
             fs: Arc::clone(&self.fs),
             removal: self.removal.clone(),
+            memory: self.memory.clone(),
             path: self.directory.join(format!("{:x}-{number:x}", self.run)),
             file: None,
             encoding: self.encoding.clone(),
@@ -488,6 +505,7 @@ impl Spool {
 pub struct Incoming {
     fs: Arc<dyn Fs>,
     removal: Removal,
+    memory: SpoolMemory,
     path: PathBuf,
     file: Option<Box<dyn File>>,
     encoding: Encoding,
@@ -566,7 +584,7 @@ impl Incoming {
         let stored_size = self.written.last().map_or_else(OnceLock::new, |last| last.end().into());
         let held = match self.file.take() {
             Some(file) => SpoolState::Written(file, std::mem::take(&mut self.written)),
-            None => SpoolState::Octets(Arc::new(std::mem::take(&mut self.waiting))),
+            None => SpoolState::Octets(self.memory.hold(std::mem::take(&mut self.waiting))),
         };
 
         let (size, wire_size, content) = std::mem::take(&mut self.measure).finish();
@@ -587,6 +605,16 @@ impl Incoming {
             received,
             prefix_size,
         })
+    }
+
+    /// True if the complete message may wait in memory among many others.
+    pub fn may_stay_in_memory(&self) -> bool {
+        !self.is_on_volume() && self.memory.has_room()
+    }
+
+    /// Completes a message that is to wait among many others, so that it holds no descriptor.
+    pub fn set_aside(self) -> Result<Spooled> {
+        if self.may_stay_in_memory() { self.complete() } else { self.finish() }
     }
 
     /// Completes the message and makes it durable.

@@ -15,7 +15,7 @@ pub enum SpoolRequest {
     Write(Bytes),
     /// The message is complete.
     Finish {
-        /// Earlier messages to spill from memory to the volume. If that fails, this message fails too.
+        /// Earlier messages to spill from memory to the volume if memory is short. If that fails, this message fails too.
         earlier: Vec<Arc<Spooled>>,
     },
     Abandon,

@@ -11,7 +11,7 @@
 //! - The next message is accepted only after the previous one is fully spooled.
 //! - If the command ends early for any reason, the account receives no request.
 //! - Messages waiting for the end of the command use at most [`IN_MEMORY_MAX`] bytes of memory, plus one
-//!   message.
+//!   message, unless the backend has memory to spare.
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ impl AppendTotals {
         Ok(())
     }
 }
-/// Short messages are buffered in memory up to this total size, then spilled to the volume together.
+/// Short messages are buffered in memory up to this total size. The backend may then spill them to the volume.
 const IN_MEMORY_MAX: u64 = 1 << 20;
 
 /// An APPEND that is receiving a message.

@@ -21,6 +21,7 @@ use std::time::SystemTime;
 use model::{EntryId, Epoch, Keyword, MailboxId, MailboxName, NameError};
 use nfs_compat::{Error, Fs, Result};
 
+use super::body_store::stage_each;
 use super::convert::{FormerStores, StoreType};
 use super::maildir::{self, Maildir};
 use super::{
@@ -276,6 +277,13 @@ impl BodyStore for AdoptedStore {
         }
     }
 
+    fn stage_all(&self, mailbox: MailboxId, bodies: &[(NewBody, Source<'_>)]) -> Result<Vec<Arc<str>>> {
+        if bodies.iter().any(|(_, source)| matches!(source, Source::Message { .. })) {
+            return stage_each(self, mailbox, bodies);
+        }
+        self.ours.stage_all(mailbox, bodies)
+    }
+
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
         if let Source::Message { base: from, .. } = source
             && !self.is_listed(from)
@@ -460,6 +468,10 @@ impl LegacySource for AdoptedStore {
 
     fn legacy_lists(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
         self.ours.legacy_lists(mailbox)
+    }
+
+    fn legacy_numbers(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
+        self.ours.legacy_numbers(mailbox)
     }
 
     fn legacy_metadata(&self, mailbox: &MailboxName) -> Result<LegacyLists> {

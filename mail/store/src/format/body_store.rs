@@ -30,6 +30,11 @@ pub trait BodyStore {
     /// Stages the body of a new message for `mailbox` and returns its base.
     fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>>;
 
+    /// Stages all the bodies and returns their bases, or stages none.
+    fn stage_all(&self, mailbox: MailboxId, bodies: &[(NewBody, Source<'_>)]) -> Result<Vec<Arc<str>>> {
+        stage_each(self, mailbox, bodies)
+    }
+
     /// Makes the staged names of these mailboxes durable.
     fn sync_staged(&self, mailboxes: &[MailboxId]) -> Result<()>;
 
@@ -101,6 +106,36 @@ pub trait BodyStore {
 
     /// Returns the subset of `bases` that is in the hold.
     fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>>;
+}
+
+/// Stages the bodies one after the other.
+pub(super) fn stage_each(
+    store: &(impl BodyStore + ?Sized),
+    mailbox: MailboxId,
+    bodies: &[(NewBody, Source<'_>)],
+) -> Result<Vec<Arc<str>>> {
+    all_or_none(store, mailbox, |bases| {
+        for (new, source) in bodies {
+            bases.push(store.stage_new(mailbox, *new, *source)?);
+        }
+        Ok(())
+    })
+}
+
+/// Returns the bases that `stage` has staged. If it fails, they are discarded.
+pub(super) fn all_or_none(
+    store: &(impl BodyStore + ?Sized),
+    mailbox: MailboxId,
+    stage: impl FnOnce(&mut Vec<Arc<str>>) -> Result<()>,
+) -> Result<Vec<Arc<str>>> {
+    let mut bases = Vec::new();
+    if let Err(error) = stage(&mut bases) {
+        for base in &bases {
+            store.unstage(mailbox, base);
+        }
+        return Err(error);
+    }
+    Ok(bases)
 }
 
 /// The inputs for generating a new message's base.

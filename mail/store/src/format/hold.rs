@@ -153,9 +153,14 @@ impl Hold {
     /// Returns the subset of `bases` that is in the hold, including inside mailbox directories. Lists each
     /// directory once.
     pub(super) fn find_all(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+        let _still = self.moving.read();
         let mut held = HashSet::new();
         for (_, slot) in self.slots()? {
-            for entry in self.fs.read_dir(&slot)? {
+            let entries = match self.fs.read_dir(&slot) {
+                Err(error) if error.is_not_found() => continue,
+                entries => entries?,
+            };
+            for entry in entries {
                 if entry.kind != EntryKind::Directory {
                     held.extend(entry.name.to_str().and_then(|name| bases.get(base_of(name))).cloned());
                     continue;

@@ -22,6 +22,11 @@ pub trait LegacySource {
     /// Reads the previous server's UID list. Damaged lines are skipped and reported.
     fn legacy_lists(&self, mailbox: &MailboxName) -> Result<LegacyLists>;
 
+    /// Like [`legacy_lists`](Self::legacy_lists), for a caller that needs no messages.
+    fn legacy_numbers(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
+        self.legacy_lists(mailbox)
+    }
+
     /// Reads the previous server's UID list and its indexes. This is slower than reading only the list, and
     /// is used for adoption.
     fn legacy_metadata(&self, mailbox: &MailboxName) -> Result<LegacyLists> {

@@ -24,7 +24,7 @@ impl Incoming {
         loop {
             let piece = body.read_stored(offset, COPY_BYTES)?;
             if piece.is_empty() {
-                return self.finish();
+                return self.set_aside();
             }
             self.write(&piece)?;
             offset += piece.len() as u64;

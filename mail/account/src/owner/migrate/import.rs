@@ -23,7 +23,6 @@ use crate::api::import::{
 use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
-use crate::owner::ops::append::refused_by_disk;
 use crate::owner::replica::inbound::lost_incarnation;
 
 /// The number of UIDs that the source can assign before it reaches those assigned here.
@@ -253,24 +252,13 @@ impl Owner {
         mailbox: MailboxId,
         new: &[(EntryId, ImportedMessage)],
     ) -> Result<Vec<Arc<str>>, Refused> {
-        let format = Arc::clone(&self.setup.format);
-        let mut staged: Vec<Arc<str>> = Vec::with_capacity(new.len());
+        let mut bodies = Vec::with_capacity(new.len());
         for (entry, message) in new {
             let body = &message.body;
             let new = self.new_body(now, *entry, body.size, body.wire_size);
-            let bytes = Source::Spooled { message: body, date: Some(message.internal_date) };
-            match format.stage_new(mailbox, new, bytes) {
-                Ok(base) => staged.push(base),
-                Err(error) => {
-                    for base in &staged {
-                        format.unstage(mailbox, base);
-                    }
-                    self.note_io_error(&error);
-                    return Err(refused_by_disk(&error));
-                }
-            }
+            bodies.push((new, Source::Spooled { message: body, date: Some(message.internal_date) }));
         }
-        Ok(staged)
+        self.stage_all(mailbox, &bodies)
     }
 
     /// Whether a source UID is unused here and above every UID that clients have seen.

@@ -64,7 +64,7 @@ impl Owner {
 
     fn add(&mut self, now: Now, mailbox: MailboxId, append: Append) -> Result<Reply, Refused> {
         let uids = self.assign_uids(mailbox, append.messages.len())?;
-        let staged = self.stage_all(now, mailbox, &append)?;
+        let staged = self.stage_appended(now, mailbox, &append)?;
 
         let stamp = self.stamp(now);
         let entries = staged.iter().map(|staged| staged.entry).collect();
@@ -177,27 +177,34 @@ impl Owner {
         NewBody { entry, epoch: self.setup.fencing.epoch, unix_us: now.unix_us, size, wire_size }
     }
 
-    /// Stages all the bodies, or none.
-    fn stage_all(&mut self, now: Now, mailbox: MailboxId, append: &Append) -> Result<Vec<Staged>, Refused> {
-        let mut staged: Vec<Staged> = Vec::with_capacity(append.messages.len());
+    /// Stages all the bodies and returns their bases, or stages none.
+    pub(crate) fn stage_all(
+        &mut self,
+        mailbox: MailboxId,
+        bodies: &[(NewBody, Source<'_>)],
+    ) -> Result<Vec<Arc<str>>, Refused> {
+        self.setup.format.stage_all(mailbox, bodies).map_err(|error| {
+            self.note_io_error(&error);
+            refused_by_disk(&error)
+        })
+    }
+
+    fn stage_appended(
+        &mut self,
+        now: Now,
+        mailbox: MailboxId,
+        append: &Append,
+    ) -> Result<Vec<Staged>, Refused> {
+        let mut bodies = Vec::with_capacity(append.messages.len());
         for (message, ahead) in append.messages.iter().zip(0..) {
             let entry = self.new_entry(ahead)?;
             let entry = stored_key(append, message).map_or(entry, |key| entry.with_delivery(key));
             let new = self.new_body(now, entry, message.body.size, message.body.wire_size);
-            let format = &self.setup.format;
-            let bytes = Source::Spooled { message: &message.body, date: message.internal_date };
-            match format.stage_new(mailbox, new, bytes) {
-                Ok(base) => staged.push(Staged { entry, base }),
-                Err(error) => {
-                    for staged in &staged {
-                        format.unstage(mailbox, &staged.base);
-                    }
-                    self.note_io_error(&error);
-                    return Err(refused_by_disk(&error));
-                }
-            }
+            bodies.push((new, Source::Spooled { message: &message.body, date: message.internal_date }));
         }
-        Ok(staged)
+
+        let bases = self.stage_all(mailbox, &bodies)?;
+        Ok(bodies.iter().zip(bases).map(|((new, _), base)| Staged { entry: new.entry, base }).collect())
     }
 }
 

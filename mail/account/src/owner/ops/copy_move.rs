@@ -16,7 +16,6 @@ use store::format::Source;
 use crate::api::now::Now;
 use crate::api::{MailboxRef, Refused, Reply};
 use crate::owner::Owner;
-use crate::owner::ops::append::refused_by_disk;
 use crate::owner::ops::uid::AssignedUids;
 use crate::snapshot::MessageView;
 use crate::snapshot::quota::QuotaAmount;
@@ -159,24 +158,17 @@ impl Owner {
         to: MailboxId,
         sources: Vec<MessageView>,
     ) -> Result<Vec<StagedCopy>, Refused> {
-        let mut copies: Vec<StagedCopy> = Vec::with_capacity(sources.len());
-        for (source, ahead) in sources.into_iter().zip(0..) {
+        let mut bodies = Vec::with_capacity(sources.len());
+        for (source, ahead) in sources.iter().zip(0..) {
             let entry = self.new_entry(ahead)?;
             let new = self.new_body(now, entry, source.size, source.wire_size);
-            let format = &self.setup.format;
-            let bytes = Source::Message { mailbox: from, base: &source.base };
-            match format.stage_new(to, new, bytes) {
-                Ok(base) => copies.push(StagedCopy { source, entry, base }),
-                Err(error) => {
-                    for copy in &copies {
-                        format.unstage(to, &copy.base);
-                    }
-                    self.note_io_error(&error);
-                    return Err(refused_by_disk(&error));
-                }
-            }
+            bodies.push((new, Source::Message { mailbox: from, base: &source.base }));
         }
-        Ok(copies)
+
+        let bases = self.stage_all(to, &bodies)?;
+        let entries: Vec<_> = bodies.iter().map(|(new, _)| new.entry).collect();
+        let copies = sources.into_iter().zip(entries).zip(bases);
+        Ok(copies.map(|((source, entry), base)| StagedCopy { source, entry, base }).collect())
     }
 
     fn issue_copy(

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::world::*;
 use crate::api::fencing::Volume;
 use crate::api::{Change, Expunge, Scan};
-use crate::owner::state::paging::SPILLED_MESSAGES_MIN;
+use crate::owner::state::paging::{EVICTED_NAMES_MIN, SPILLED_MESSAGES_MIN};
 use crate::owner::{Owner, Rest};
 
 const HOME: &str = "/mail/ada";
@@ -29,6 +29,7 @@ impl Account {
     fn new(kind: StoreKind, folders: usize) -> Self {
         let mut world = World { kind, ..World::new(Volume::Shared) };
         world.paging.messages_min = SPILLED_MESSAGES_MIN;
+        world.paging.names_min = EVICTED_NAMES_MIN;
         world.sim.set_now(SystemTime::UNIX_EPOCH + Duration::from_micros(world.now.unix_us));
         let calls = Arc::<Mutex<Vec<_>>>::default();
         let log = Arc::clone(&calls);
@@ -416,4 +417,47 @@ fn a_delivery_to_a_closed_account_stays_within_its_calls() {
         assert_eq!(account.files(".roost/c").len(), 2);
         assert_eq!(account.files(".roost/j").len(), 2);
     }
+}
+
+#[test]
+fn a_small_paged_account_rests_without_its_page_file() {
+    let mut account = Account::new(StoreKind::Mdbox, 1);
+    let texts: Vec<String> = (0..SPILLED_MESSAGES_MIN).map(|number| format!("mail {number}")).collect();
+    let request = account.world.append("INBOX", &texts.iter().map(String::as_str).collect::<Vec<_>>());
+    account.world.run(&mut account.owner, request);
+    account.owner.checkpoint(account.world.now).unwrap();
+    let before = picture(&account.owner);
+
+    account.reopen();
+    account.wait(540);
+    assert!(account.owner.image.paging.is_some() && !account.owner.keeps_a_file_open());
+
+    let pages = account.world.paging.clone();
+    pages.fs.open_write(&pages.path).unwrap().write_at(&vec![0; 1 << 18], 0).unwrap();
+    let calls = account.trace(|account| assert_eq!(picture(&account.owner), before));
+    assert!(calls.iter().all(|(_, path)| !path.starts_with("/mail/ada/.roost/c")), "{calls:#?}");
+
+    account.deliver("later");
+    account.owner.checkpoint(account.world.now).unwrap();
+    let after = picture(&account.owner);
+    account.reopen();
+    assert!(account.owner.image.paging.is_some());
+    assert_eq!(picture(&account.owner), after);
+}
+
+#[test]
+fn an_mdbox_copy_lists_the_hold_once() {
+    let listings = [2, 40].map(|messages| {
+        let mut account = Account::new(StoreKind::Mdbox, 1);
+        for number in 1..messages {
+            account.deliver(&format!("mail {number}"));
+        }
+
+        let from = id_of(&account.owner, "INBOX").into();
+        let copy = Change::Copy { from, uids: (1..=messages).map(uid).collect(), to: name("F0") };
+        let calls = account.trace(|account| drop(account.world.run(&mut account.owner, copy)));
+        assert_eq!(picture(&account.owner).texts("F0").len(), messages as usize);
+        count(&calls, &[Operation::ReadDir])
+    });
+    assert_eq!(listings[0], listings[1]);
 }

@@ -19,6 +19,7 @@ use model::{Flag, MailboxName, SystemFlag, Uid, UidValidity};
 use super::relay::{ResponseRelay, Tagged};
 use super::{SharedAccount, unreachable_account};
 use crate::imap::copy::sync_mode;
+use crate::imap::prefetch;
 use crate::imap::updates::UpdateMode;
 use crate::imap::{CommandState, Imap, OnReply, StartResult, Step, TaggedReply, no, ok};
 use crate::{BackendRequest, Read, ReadFailed, SharedSessionError, refused};
@@ -34,14 +35,55 @@ pub(in crate::imap) struct SharedCopy {
     /// The source mailbox, with its UIDVALIDITY at the time the UIDs were resolved.
     from: MailboxRef,
     todo: VecDeque<MessageView>,
-    /// The message being sent, and the number of bytes sent so far.
+    /// The message being sent, and the number of bytes sent so far. `None` once the whole APPEND is sent.
     current: Option<(MessageView, u64)>,
+    /// The length of the last read.
+    asked: u64,
     uids: Vec<Uid>,
-    /// True once the whole APPEND has been sent and its response is awaited.
-    sent: bool,
     relayed: ResponseRelay,
     uid: bool,
     moves: bool,
+}
+
+impl SharedCopy {
+    /// Short messages are read together.
+    fn next_read(&mut self) -> Option<Read> {
+        let (message, offset) = self.current.clone()?;
+        let mailbox = self.from.mailbox;
+
+        if offset == 0
+            && let Some(messages) = prefetch::fitting([&message].into_iter().chain(&self.todo))
+        {
+            self.asked = messages.iter().map(|message| message.wire_size).sum();
+            return Some(Read::Whole { mailbox, messages });
+        }
+
+        let length = u32::try_from(message.wire_size - offset).map_or(CHUNK, |rest| rest.min(CHUNK));
+        self.asked = length.into();
+        Some(Read::Octets { mailbox, message, offset, length })
+    }
+
+    /// Returns the bytes that were read, with what the APPEND needs after each message that they complete.
+    fn continue_command(&mut self, mut octets: &[u8]) -> Bytes {
+        let mut command = BytesMut::with_capacity(octets.len());
+        while let Some((message, at)) = &mut self.current {
+            let rest = usize::try_from(message.wire_size - *at).unwrap_or(usize::MAX);
+            let Some((end, others)) = octets.split_at_checked(rest) else {
+                *at += octets.len() as u64;
+                command.extend_from_slice(octets);
+                break;
+            };
+            command.extend_from_slice(end);
+            octets = others;
+
+            self.current = self.todo.pop_front().map(|next| (next, 0));
+            match &self.current {
+                Some((next, _)) => encode_next_message(&append_header(next), &mut command),
+                None => command.extend_from_slice(b"\r\n"),
+            }
+        }
+        command.freeze()
+    }
 }
 
 impl Imap {
@@ -73,7 +115,7 @@ impl Imap {
             todo: messages,
             current: Some((first, 0)),
             uids,
-            sent: false,
+            asked: 0,
             relayed: ResponseRelay::new(&tag),
             uid,
             moves,
@@ -86,40 +128,15 @@ impl Imap {
         name: &'static str,
         mut transfer: Box<SharedCopy>,
     ) -> bool {
-        if transfer.current.as_ref().is_some_and(|(message, at)| *at >= message.wire_size) {
-            transfer.current = transfer.todo.pop_front().map(|next| (next, 0));
-            let mut between = BytesMut::new();
-            match &transfer.current {
-                Some((next, _)) => encode_next_message(&append_header(next), &mut between),
-                None => {
-                    transfer.sent = true;
-                    between.extend_from_slice(b"\r\n");
-                }
-            }
-            self.send_shared(&transfer.host, between.freeze());
-        }
-
-        match &transfer.current {
-            Some((message, at)) => {
-                let rest = u32::try_from(message.wire_size - at).unwrap_or(u32::MAX);
-                let mailbox = transfer.from.mailbox;
-                let message = message.clone();
-                let offset = *at;
-                self.request(BackendRequest::Read(Read::Octets {
-                    mailbox,
-                    message,
-                    offset,
-                    length: rest.min(CHUNK),
-                }));
-            }
+        match transfer.next_read() {
+            Some(read) => self.request(BackendRequest::Read(read)),
             None => self.read_shared(&transfer.host),
         }
-
         self.suspend(tag, name, CommandState::Transfer(transfer));
         true
     }
 
-    /// Forwards a chunk of the current message.
+    /// Forwards a chunk of the current message, or several whole messages.
     pub(in crate::imap) fn transfer_read(
         &mut self,
         tag: Tag,
@@ -127,16 +144,12 @@ impl Imap {
         mut transfer: Box<SharedCopy>,
         read: Result<Bytes, ReadFailed>,
     ) {
-        let (Some((message, at)), Ok(octets)) = (&mut transfer.current, read) else {
-            return self.abort_transfer(&tag, &transfer);
-        };
-        *at += octets.len() as u64;
         // A literal of the wrong length would cause message data to be parsed as commands.
-        if octets.is_empty() || *at > message.wire_size {
-            return self.abort_transfer(&tag, &transfer);
-        }
+        let read = read.ok().filter(|octets| (1..=transfer.asked).contains(&(octets.len() as u64)));
+        let Some(octets) = read else { return self.abort_transfer(&tag, &transfer) };
 
-        self.send_shared(&transfer.host, octets);
+        let command = transfer.continue_command(&octets);
+        self.send_shared(&transfer.host, command);
         self.suspend(tag, name, CommandState::Transfer(transfer));
     }
 
@@ -157,7 +170,9 @@ impl Imap {
     ) {
         let tagged = match received {
             Ok(octets) => transfer.relayed.feed(&octets, &mut BytesMut::new()),
-            Err(SharedSessionError::Broken(_)) if transfer.sent => return self.unknown_outcome(),
+            Err(SharedSessionError::Broken(_)) if transfer.current.is_none() => {
+                return self.unknown_outcome();
+            }
             Err(why) => {
                 self.release_shared(&transfer.host);
                 return self.finish(&tag, unreachable_account(&why, true), UpdateMode::Any);

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 
 use super::across_volumes::rename_or_copy;
 use super::adopted::{AdoptedStore, HOME_PREFIX, Reference};
+use super::body_store::all_or_none;
 use super::convert::StoreType;
 use super::hold::Hold;
 use super::maildir::{lists, unix_seconds, unix_time};
@@ -54,6 +55,7 @@ pub mod altmove;
 mod append;
 mod commit_marker;
 mod convert;
+mod copy;
 mod objects;
 mod purge;
 mod purge_adopted;
@@ -317,25 +319,6 @@ impl Dbox {
         }
     }
 
-    /// Returns a reference that a copy of this message can share, if sharing is safe.
-    fn shareable_reference(&self, mailbox: MailboxId, base: &str) -> Result<Option<Reference>> {
-        Ok(match self.resolve(base) {
-            // For a restored message, a stale owner may still be purging the original body, and may have
-            // moved the standalone file into the hold.
-            BaseTarget::Written(..) | BaseTarget::Legacy(_) | BaseTarget::Object(..)
-                if super::found(self.open_standalone(base))? =>
-            {
-                None
-            }
-            BaseTarget::Written(_, reference) => self.open_record(&reference).is_ok().then_some(reference),
-            BaseTarget::Object(_, reference) => {
-                self.known_successor(&reference, base).is_none().then_some(reference)
-            }
-            BaseTarget::Legacy(reference) => self.adopted.open(mailbox, base).is_ok().then_some(reference),
-            BaseTarget::Standalone | BaseTarget::Elsewhere => None,
-        })
-    }
-
     /// Reads the received date from the message's metadata.
     fn received(file: &dyn File, extent: &BodyExtent) -> Result<i64> {
         let behind = read_at(file, extent.offset.saturating_add(extent.stored), METADATA_BYTES)?;
@@ -507,12 +490,18 @@ impl BodyStore for Dbox {
     }
 
     fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
-        if let Source::Message { mailbox, base } = source
-            && let Some(reference) = self.shareable_reference(mailbox, base)?
-        {
-            return Ok(reference.base(new.entry));
-        }
-        self.append(mailbox, new, source, self.files == DboxKind::Objects)
+        let restored = self.restored_among([source])?;
+        self.share_or_append(mailbox, new, source, &restored)
+    }
+
+    fn stage_all(&self, mailbox: MailboxId, bodies: &[(NewBody, Source<'_>)]) -> Result<Vec<Arc<str>>> {
+        let restored = self.restored_among(bodies.iter().map(|(_, source)| *source))?;
+        all_or_none(self, mailbox, |bases| {
+            for (new, source) in bodies {
+                bases.push(self.share_or_append(mailbox, *new, *source, &restored)?);
+            }
+            Ok(())
+        })
     }
 
     fn sync_staged(&self, _mailboxes: &[MailboxId]) -> Result<()> {

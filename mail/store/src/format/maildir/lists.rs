@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName};
-use nfs_compat::{Fs, Result, publish};
+use nfs_compat::{Fs, IfPresent as _, Result, publish};
 
 use super::super::{LegacyLists, MailboxLists, missing};
 use super::{Maildir, layout};
@@ -67,6 +67,14 @@ pub(crate) fn read_uidlist(fs: &dyn Fs, mailbox: &Path, name: &str) -> Result<Ui
         bytes => bytes?,
     };
     Ok(parse_uidlist(&bytes, name))
+}
+
+/// Reads enough of a UID list for its header.
+pub(crate) fn read_uidlist_start(fs: &dyn Fs, mailbox: &Path) -> Result<Uidlist> {
+    const START_BYTES: u64 = 4096;
+
+    let bytes = fs.read(&mailbox.join(UIDLIST), START_BYTES).if_present()?.unwrap_or_default();
+    Ok(Uidlist { lines: Vec::new(), damage: Vec::new(), disorder: None, ..parse_uidlist(&bytes, UIDLIST) })
 }
 
 pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {

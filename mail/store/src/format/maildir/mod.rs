@@ -24,13 +24,12 @@ use super::hold::Hold;
 use super::{
     BodyStore, Examined, ExternalChanges, Flags, Format, FoundMailbox, JournalLossRecovery, LegacyLists,
     LegacySource, LegacyStatus, MailboxDirectories, NewBody, Observed, ObservedFile, OwnFlagsCheck, Source,
-    missing, stage_named,
+    missing,
 };
 use crate::body::Body;
 use crate::destroy;
 use crate::dovecot::{self, LegacyAcl};
 use crate::paths::Home;
-use crate::spool::Spooled;
 use crate::transform::Encoding;
 use directories::RootListing;
 use mailbox::{Mailbox, MaildirEntry};
@@ -49,6 +48,7 @@ mod name_lookup;
 mod placement;
 mod repair;
 mod saved_times;
+mod staging;
 
 pub use filename::{arrival_order, base_epoch, named_size, named_wire_size};
 pub use layout::{
@@ -74,7 +74,6 @@ pub struct Maildir {
     root: PathBuf,
     hold: Hold,
     encoding: Encoding,
-    is_apart_from_spool: bool,
     mailboxes: Mutex<HashMap<MailboxId, Arc<Mutex<Mailbox>>>>,
     /// The cached mailbox listing. `None` after Roost changes a mailbox directory.
     found: Mutex<Option<RootListing>>,
@@ -108,39 +107,11 @@ impl Maildir {
             linked: Mutex::default(),
             keywords: Mutex::new(Arc::from([])),
             encoding: home.storage.encoding.clone(),
-            is_apart_from_spool: home.storage.is_apart_from_spool,
         }
     }
 
     fn tree(&self) -> Tree<'_> {
         Tree { root: &self.root, escape: self.escape }
-    }
-
-    /// Durably writes a file in `tmp`. The base must not be journaled yet, because a crash can leave the file
-    /// incomplete.
-    fn write_new(&self, mailbox: MailboxId, base: &str, octets: &[u8], date: Option<i64>) -> Result<()> {
-        let path = self.mailbox(mailbox)?.lock().tmp(base);
-        let file = self.fs.create_unique(&path)?;
-        file.write_at(octets, 0)?;
-        if let Some(date) = date {
-            file.set_modified(unix_time(date))?;
-        }
-        self.fs.sync_new(&*file)
-    }
-
-    /// Links a spooled message into `tmp`. The base must not be journaled yet.
-    fn link_new(&self, mailbox: MailboxId, base: &str, message: &Spooled, date: Option<i64>) -> Result<()> {
-        if self.is_apart_from_spool
-            && let Some(octets) = message.stored_octets()?
-        {
-            return self.write_new(mailbox, base, &octets, date);
-        }
-
-        let path = self.mailbox(mailbox)?.lock().tmp(base);
-        if !message.link(&*self.fs, &path, date.map(unix_time))? {
-            self.linked.lock().insert(mailbox);
-        }
-        Ok(())
     }
 
     /// Returns the cached mailbox, or searches the directories for its id.
@@ -363,15 +334,11 @@ impl BodyStore for Maildir {
     }
 
     fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
-        stage_named(self, mailbox, new, |base| match source {
-            Source::Spooled { message, date } if let Some(octets) = message.stored_octets()? => {
-                self.write_new(mailbox, base, &octets, date)
-            }
-            Source::Spooled { message, date } => self.link_new(mailbox, base, message, date),
-            Source::Body { .. } | Source::File(_) | Source::Message { .. } => {
-                self.stage(mailbox, base, source)
-            }
-        })
+        self.stage_all(mailbox, &[(new, source)]).map(|_| self.base(new))
+    }
+
+    fn stage_all(&self, mailbox: MailboxId, bodies: &[(NewBody, Source<'_>)]) -> Result<Vec<Arc<str>>> {
+        self.stage_together(mailbox, bodies)
     }
 
     fn sync_staged(&self, mailboxes: &[MailboxId]) -> Result<()> {
@@ -627,6 +594,10 @@ impl LegacySource for Maildir {
         let directory = self.found_directory(mailbox)?;
         let name = directory.join(lists::UIDLIST).display().to_string();
         Ok(lists::read_uidlist(&*self.fs, &directory, &name)?.into())
+    }
+
+    fn legacy_numbers(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
+        Ok(lists::read_uidlist_start(&*self.fs, &self.found_directory(mailbox)?)?.into())
     }
 
     fn legacy_metadata(&self, mailbox: &MailboxName) -> Result<LegacyLists> {

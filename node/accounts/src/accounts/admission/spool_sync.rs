@@ -1,7 +1,6 @@
-//! Syncs spooled messages before the owner links them into the store.
+//! Syncs spooled messages in parallel before a busy owner links them into the store.
 //!
-//! A single message with no other request queued is exempt. The owner syncs it under its final name, which
-//! saves one sync.
+//! An owner with no other request writes and syncs them under their final names, which takes fewer file calls.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,10 +21,10 @@ impl Account {
     /// because the owner hits and reports them again.
     pub(in crate::accounts) async fn make_stable(&self, request: &Request) {
         let Some(append) = request.added() else { return };
-        let is_alone = || append.messages.len() == 1 && self.queue.lock().waiting.is_empty();
-        if !self.links_files() || is_alone() {
+        if !self.links_files() || self.queue.lock().waiting.is_empty() {
             return;
         }
+
         let unstable = append.messages.iter().filter(|message| !message.body.is_durable());
         join_all(unstable.map(|message| {
             let body = Arc::clone(&message.body);

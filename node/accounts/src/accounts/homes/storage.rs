@@ -77,7 +77,6 @@ impl AccountFiles<'_> {
             bucket: self.own_bucket(),
             generation: shared.directory.catalog.read().entry(self.key).applied,
             prefers_objects: storage.prefers_objects,
-            is_apart_from_spool: false,
             mbox,
             name_escape: storage.name_escape,
             prepared: Some(PreparedFile::new(Arc::clone(&shared.fs), shared.directory.root(), self.id)),

@@ -49,8 +49,8 @@ impl Backend {
     }
 
     /// Completes the incoming message. Also moves the complete messages in `earlier` from memory to the
-    /// volume.
-    fn spool_finish(&mut self, ticket: Ticket, earlier: Vec<Arc<Spooled>>) -> BackendFuture {
+    /// volume, if memory is short.
+    fn spool_finish(&mut self, ticket: Ticket, mut earlier: Vec<Arc<Spooled>>) -> BackendFuture {
         let Some(incoming) = self.incoming.take() else {
             let failed = SpoolFailed::Failed("no message is being spooled".into());
             return ready(ticket, BackendReply::Spooled(Err(failed)));
@@ -60,6 +60,10 @@ impl Backend {
         }
 
         let services = Arc::clone(&self.services);
+        if services.spool.has_spare_memory() {
+            earlier.clear();
+        }
+
         // Several recipients share one file. Create it now, or their owners would all try to at once.
         let is_shared = self.recipients.len() > 1 && !services.directory.volumes.root.is_full();
         if !incoming.is_on_volume() && !is_shared && earlier.is_empty() {

@@ -271,12 +271,18 @@ impl<const N: usize> PagedMap<N> {
     }
 }
 
-/// Fills a new map. While the keys ascend, that costs a fraction of [`PagedMap::insert`].
+/// Fills a map. While the keys ascend, that costs a fraction of [`PagedMap::insert`].
 #[derive(Default)]
 pub struct MapBuilder<const N: usize> {
     map: PagedMap<N>,
     /// The rows above all keys of `map`.
     page: MapPage<N>,
+}
+
+impl<const N: usize> From<PagedMap<N>> for MapBuilder<N> {
+    fn from(map: PagedMap<N>) -> Self {
+        Self { map, page: MapPage::default() }
+    }
 }
 
 impl<const N: usize> MapBuilder<N> {

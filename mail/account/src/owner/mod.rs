@@ -51,6 +51,7 @@ use crate::owner::ops::retained_messages::RemovalBurst;
 use crate::owner::ops::uid::Renumbered;
 use crate::owner::persist::commit::{CommitFailure, CommitLog};
 use crate::owner::persist::rest::RestState;
+use crate::owner::persist::retire::Retiring;
 use crate::owner::persist::scan_state::PendingTimes;
 use crate::owner::persist::writeback::Timers;
 use crate::owner::recovery::missing_bodies::VanishedFiles;
@@ -259,6 +260,11 @@ impl Owner {
         self.wake(now);
         self.resume_postponed(now);
         self.follow_first_peer(now);
+
+        let retiring = Retiring::for_requests(&batch);
+        if retiring == Retiring::All && self.is_retiring_in_slices() {
+            self.apply_writeback(now);
+        }
         self.prepare_for(now, &batch);
         self.adopt_for(now, &batch);
 
@@ -268,20 +274,20 @@ impl Owner {
             // Bodies are staged in mailbox directories, so a new mailbox must be committed before it receives
             // mail.
             if self.needs_commit_before(&request) {
-                answers.extend(self.finish_batch(now, std::mem::take(&mut decided)));
+                answers.extend(self.end_batch(now, std::mem::take(&mut decided), retiring));
             }
             if let Some(refused) = self.create_for(now, &request) {
                 answers.push(Err(refused));
                 continue;
             }
             if self.needs_recount(&request) {
-                answers.extend(self.finish_batch(now, std::mem::take(&mut decided)));
+                answers.extend(self.end_batch(now, std::mem::take(&mut decided), retiring));
                 self.recount(now);
             }
             decided.push(self.dispatch(now, request));
         }
 
-        answers.extend(self.finish_batch(now, decided));
+        answers.extend(self.end_batch(now, decided, retiring));
         answers
     }
 
@@ -289,6 +295,9 @@ impl Owner {
     pub fn close_files(&mut self) {
         self.log.close_segment();
         self.setup.format.close_files();
+        if let Some(paging) = &self.image.paging {
+            paging.close_if_short();
+        }
     }
 
     /// The newest snapshot.
@@ -415,6 +424,15 @@ impl Owner {
         now: Now,
         decided: Vec<Result<Reply, Refused>>,
     ) -> Vec<Result<AccountResponse, Refused>> {
+        self.end_batch(now, decided, Retiring::All)
+    }
+
+    fn end_batch(
+        &mut self,
+        now: Now,
+        decided: Vec<Result<Reply, Refused>>,
+        retiring: Retiring,
+    ) -> Vec<Result<AccountResponse, Refused>> {
         if !self.batch.records.is_empty() {
             self.skip_uncommitted(now);
             self.keep_first_uids(now);
@@ -439,7 +457,7 @@ impl Owner {
             self.offer_committed(&batch.records);
             self.note_incarnation_committed(&batch.records);
             self.publish();
-            self.apply_writeback_of(now, &batch.records);
+            self.apply_writeback_of(now, &batch.records, retiring);
             self.cache_encrypted_headers(now, &batch);
         }
         self.update_modseq_map();

@@ -502,8 +502,7 @@ impl Account {
         let shared = &self.shared;
         let fs = Arc::clone(&self.fs);
         let scripts = self.location.script_paths(shared.personal_scripts.as_ref(), &self.user);
-        let is_apart_from_spool = !self.volumes.is_store_on_root();
-        let storage = store::paths::StorageOptions { is_apart_from_spool, ..self.files().storage_options()? };
+        let storage = self.files().storage_options()?;
         let home = home.with_scripts(scripts).with_storage(storage);
 
         let witness = Arc::clone(&shared.witness);
@@ -512,7 +511,8 @@ impl Account {
         let fencing = Fencing { epoch, volume: shared.volume, watched: self.volumes.clone(), witness };
 
         let format = format::of_account(&fs, &home, shared.format, epoch)?;
-        let can_link = !is_apart_from_spool && shared.directory.owners.of_account(self.id)?.is_none();
+        let can_link =
+            self.volumes.is_store_on_root() && shared.directory.owners.of_account(self.id)?.is_none();
         self.opened.links.store(format.links_files() && can_link, Ordering::Relaxed);
         let (cache, paging) =
             caches::of_account(&shared.fs, &shared.storage.cache_fs, &shared.caches, self.id);
@@ -638,6 +638,9 @@ impl Account {
         let now_us = time::unix_us();
         if owner.is_healthy() && owner.next_adoption_step().is_some_and(|due| due <= now_us) {
             self.times.used_us.store(now_us, Ordering::Relaxed);
+            self.queue.lock().tick = true;
+        }
+        if owner.is_retiring_in_slices() {
             self.queue.lock().tick = true;
         }
     }

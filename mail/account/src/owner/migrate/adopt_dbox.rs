@@ -14,7 +14,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use model::op::{Append, EntryHeader};
-use model::{ContentId, EntryId, Flag, MailboxId, MessageId, Op, Stamp, UidValidity};
+use model::{ContentId, EntryId, Flag, MailboxId, Op, Stamp, UidValidity};
 use store::dovecot::{DamagedMessage, LegacyMailbox, LegacyMessage};
 use store::format::adopted::AdoptedStore;
 use store::format::{Examined, FoundMailbox, LegacyStatus};
@@ -23,6 +23,7 @@ use crate::api::Refused;
 use crate::api::import::SourceUids;
 use crate::api::now::Now;
 use crate::owner::Owner;
+use crate::owner::migrate::at_once::FoundMessage;
 use crate::owner::migrate::import::SOURCE_UID_GAP;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::persist::rescan::imported_message;
@@ -184,6 +185,7 @@ impl Owner {
         }
         let orders = legacy.messages.iter().filter_map(|message| Some((message.uid, message.pop3_order?)));
         self.record_pop3_orders(now, id, &orders.collect::<Vec<_>>())?;
+        self.clear_recent_up_to(id, legacy.first_recent.saturating_sub(1));
 
         let damaged = self.adopt_dbox_messages(now, id, legacy)?;
         self.record_legacy_damage(now, id, root, &damaged)?;
@@ -192,7 +194,6 @@ impl Owner {
             self.skip_legacy_uids(now, id, legacy)?;
         }
 
-        self.clear_recent_up_to(id, legacy.first_recent.saturating_sub(1));
         self.finish_adoption(now, id);
         self.commit_now(now)
     }
@@ -243,26 +244,44 @@ impl Owner {
         all.extend(gone.iter().filter_map(|gone| Some((gone.indexed.as_ref()?, LegacyBodyState::Gone))));
         all.sort_by_key(|(message, _)| message.uid);
 
-        for messages in all.chunks(BATCH_MESSAGES) {
+        let is_at_once = self.may_adopt_at_once(id, all.len())
+            && all.iter().all(|(_, text)| *text == LegacyBodyState::Whole)
+            && all.is_sorted_by(|(one, _), (next, _)| one.uid < next.uid);
+
+        for messages in all.chunks(if is_at_once { all.len() } else { BATCH_MESSAGES }) {
             let mut guids = Vec::new();
+            let mut waiting = Vec::new();
             for (message, text) in messages {
-                let taken = self.adopt_dbox_message(now, id, (message, *text), &mut damaged)?;
-                guids.extend(taken.zip(message.guid.as_deref()));
+                let Some(found) = self.read_dbox_message(now, id, (message, *text), &mut damaged)? else {
+                    continue;
+                };
+                guids.extend(message.guid.as_deref().map(|guid| (found.append.header.message, guid)));
+
+                if is_at_once {
+                    waiting.push(found);
+                    continue;
+                }
+                let body = (found.append.entry, Arc::clone(&found.append.header.base));
+                self.issue_found(found);
+                if *text == LegacyBodyState::Gone {
+                    self.record_missing_bodies(now, vec![body]);
+                }
             }
+
             self.save_guids(guids)?;
-            self.commit_now(now)?;
+            if is_at_once { self.adopt_at_once(now, id, waiting) } else { self.commit_now(now) }?;
         }
         Ok(damaged)
     }
 
-    /// Adopts one message. Returns its id, or `None` if it is already adopted or is skipped.
-    fn adopt_dbox_message(
+    /// Returns `None` if the message is already adopted or is skipped.
+    fn read_dbox_message(
         &mut self,
         now: Now,
         id: MailboxId,
         (message, text): (&LegacyMessage, LegacyBodyState),
         damaged: &mut Vec<DamagedMessage>,
-    ) -> Result<Option<MessageId>, Refused> {
+    ) -> Result<Option<FoundMessage>, Refused> {
         let uid_validity = self.uid_validity(id)?;
         let guid = message.guid.as_deref().unwrap_or_default();
         let entry = self.imported_entry(id, (uid_validity.get(), message.uid), guid.as_bytes())?;
@@ -294,16 +313,14 @@ impl Owner {
             Err(error) => return Err(refused_by_disk(&error)),
         };
 
-        let message_id = imported_message(guid, examined.content);
-        let base = AdoptedStore::base_of(entry, message, examined.wire_size);
         let header = EntryHeader {
-            message: message_id,
+            message: imported_message(guid, examined.content),
             content: examined.content,
             size: examined.size,
             wire_size: examined.wire_size,
             internal_date: message.internal_date,
             save_date: message.save_date.unwrap_or(message.internal_date),
-            base: Arc::clone(&base),
+            base: AdoptedStore::base_of(entry, message, examined.wire_size),
             delivery: None,
             uidl: self.setup.limits.uidl_format.legacy_uidl(uid_validity, message),
         };
@@ -315,14 +332,8 @@ impl Owner {
         let modseq = self.adopted_modseq(Some(message.modseq), stamp.into());
         // Stamp zero lets a site that has the complete message win, whichever site adopted it first.
         let stamp = if text == LegacyBodyState::Whole { stamp } else { Stamp::ZERO };
-        self.issue_at(stamp, modseq, Op::Append(Append { entry, mailbox: id, header, flags, uid }));
-
-        if text == LegacyBodyState::Gone {
-            self.record_missing_bodies(now, vec![(entry, base)]);
-        }
-        // The body stays in the legacy file.
-        self.image.writeback.place.remove(&entry);
-        Ok(Some(message_id))
+        let append = Append { entry, mailbox: id, header, flags, uid };
+        Ok(Some(FoundMessage { stamp, modseq, append, named_flags: None }))
     }
 }
 

@@ -76,7 +76,7 @@ impl Owner {
 
     fn adopt_directory(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
         let format = Arc::clone(&self.setup.format);
-        let mut legacy = format.legacy_lists(&found.name).map_err(|error| refused_by_disk(&error))?;
+        let mut legacy = format.legacy_numbers(&found.name).map_err(|error| refused_by_disk(&error))?;
         // The index may still have a UIDVALIDITY that the UID list has lost.
         if legacy.uid_validity.is_none() && !self.recovery.lost_state {
             let known = format.legacy_metadata(&found.name).map_err(|error| refused_by_disk(&error))?;

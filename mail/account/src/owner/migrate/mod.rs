@@ -2,6 +2,7 @@
 
 pub(crate) mod adopt_dbox;
 pub(crate) mod adopt_maildir;
+pub(crate) mod at_once;
 pub mod import;
 pub(crate) mod legacy_damage;
 pub mod legacy_metadata;

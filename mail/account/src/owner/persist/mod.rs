@@ -8,6 +8,7 @@ mod missing_files;
 pub(crate) mod rescan;
 pub(crate) mod reserve;
 pub(crate) mod rest;
+pub(crate) mod retire;
 pub(crate) mod scan_state;
 pub(crate) mod stale_renames;
 pub(crate) mod sweep;

@@ -10,17 +10,20 @@
 //!   message (L-OB1).
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
+use std::hash::BuildHasher as _;
+use std::sync::{Arc, LazyLock};
 
 use foldhash::HashMap;
+use foldhash::fast::FixedState;
 use model::op::{Append, EntryHeader};
-use model::{ContentId, Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
+use model::{ContentId, Dot, EntryId, Flag, MailboxId, MessageId, ModSeq, Stamp, Uid, UidValidity};
 use store::format::maildir::arrival_order;
 use store::format::{Examined, LegacyMessageState, ObservedFile};
 
 use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
+use crate::owner::migrate::at_once::FoundMessage;
 use crate::owner::ops::append::{new_message_id, refused_by_disk};
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
 use crate::owner::replica::first_use::CreationTiming;
@@ -29,6 +32,12 @@ use crate::snapshot::{MailboxView, MessageView};
 
 /// Maximum files ingested in one commit.
 const BATCH_RECORDS: usize = 2000;
+/// Deriving these keys costs as much as an id.
+static IMPORTED_ENTRY: LazyLock<blake3::Hasher> =
+    LazyLock::new(|| blake3::Hasher::new_derive_key("roost 2026 imported entry"));
+static IMPORTED_MESSAGE: LazyLock<blake3::Hasher> =
+    LazyLock::new(|| blake3::Hasher::new_derive_key("roost 2026 imported message"));
+
 /// A file that is not a message yet.
 struct DiscoveredFile {
     file: ObservedFile,
@@ -41,6 +50,14 @@ impl DiscoveredFile {
     /// The legacy server's data for the file, during adoption.
     fn legacy_data(&self) -> Option<&LegacyMessageState> {
         self.listed.as_ref()?.marks.as_ref()
+    }
+
+    fn listed_uid(&self) -> Option<Uid> {
+        Some(self.listed.as_ref()?.uid)
+    }
+
+    fn is_recent(&self) -> bool {
+        self.legacy_data().map_or(self.file.fresh, |marks| marks.is_recent)
     }
 
     /// The message id derived from the legacy GUID, and that GUID.
@@ -379,8 +396,12 @@ impl Owner {
         id: MailboxId,
         mut unknown: Vec<ObservedFile>,
     ) -> Result<(), Refused> {
+        let retiring = self.image.writeback.retire.iter().filter(|departed| departed.mailbox == id);
+        let retiring: HashSet<&str> = retiring.map(|departed| &*departed.base).collect();
+        unknown.retain(|file| !retiring.contains(&*file.base));
+
         // A scan lists files in hash order. A fixed order lets a seeded simulation repeat its I/O.
-        unknown.sort_unstable_by(|a, b| a.base.cmp(&b.base));
+        unknown.sort_by_cached_key(|file| FixedState::default().hash_one(&file.base));
 
         let mut new = Vec::new();
         let homes = self.find_foreign_bases(id, &unknown);
@@ -440,7 +461,7 @@ impl Owner {
             listed.iter().chain(&unlisted).map(|new| (&*new.file.base, &new.examined)),
         );
 
-        listed.sort_by_cached_key(|arrival| arrival.listed.as_ref().map(|listed| listed.uid));
+        listed.sort_by_cached_key(DiscoveredFile::listed_uid);
         let order =
             |arrival: &DiscoveredFile| (arrival_order(&arrival.file.base), Arc::clone(&arrival.file.base));
         unlisted.sort_by_cached_key(order);
@@ -451,7 +472,7 @@ impl Owner {
         };
         self.record_pop3_orders(now, id, &listed.iter().filter_map(pop3_order).collect::<Vec<_>>())?;
 
-        self.ingest_in_batches(now, id, &listed)?;
+        self.ingest_listed(now, id, &listed)?;
         // Unlisted files get UIDs above any that the other program may have shown to clients.
         self.raise_uid_next(now, id, neighbour.map_or(0, |neighbour| neighbour.uid_next));
         if self.recovery.lost_state && !unlisted.is_empty() {
@@ -465,6 +486,32 @@ impl Owner {
         if self.image.view_builder.raise_recent(id, uid) {
             self.timers.shown_to.insert(id, uid);
         }
+    }
+
+    fn ingest_listed(&mut self, now: Now, id: MailboxId, arrivals: &[DiscoveredFile]) -> Result<(), Refused> {
+        if !self.may_adopt_at_once(id, arrivals.len()) {
+            return self.ingest_in_batches(now, id, arrivals);
+        }
+
+        let first = self.assign_uids(id, 1)?.known().first().copied();
+        let is_plain = |arrival: &DiscoveredFile| {
+            arrival.entry.is_none()
+                && arrival.listed_uid().zip(first).is_some_and(|(uid, first)| uid >= first)
+                && arrival.legacy_data().is_some_and(|marks| !marks.is_expunged)
+        };
+        if !arrivals.iter().all(is_plain) {
+            return self.ingest_in_batches(now, id, arrivals);
+        }
+
+        let times = (self.stamp(now), self.stamp(now).into());
+        let found =
+            arrivals.iter().map(|arrival| self.found_message(now, id, arrival, arrival.listed_uid(), times));
+        let found = found.collect::<Result<_, _>>()?;
+
+        if let Some(seen) = arrivals.iter().rev().find(|arrival| !arrival.is_recent()) {
+            self.clear_recent_up_to(id, seen.listed_uid().map_or(0, Uid::get));
+        }
+        self.adopt_at_once(now, id, found)
     }
 
     /// Ingests files in batches, so that a failure does not lose the earlier ones.
@@ -498,11 +545,10 @@ impl Owner {
             self.retire_again(now, departed);
             return true;
         }
-        let is_hidden = own.and_then(|entry| self.image.state.place_of(entry)).is_some_and(|placement| {
+        own.and_then(|entry| self.image.state.place_of(entry)).is_some_and(|placement| {
             // The message is in this mailbox but hidden, for example as a duplicate delivery (V7).
             placement.mailbox == id
-        });
-        is_hidden || self.image.writeback.retire.contains(&departed)
+        })
     }
 
     /// Base names whose files may be in this mailbox because a move is still pending.
@@ -565,61 +611,77 @@ impl Owner {
     }
 
     fn ingest_files(&mut self, now: Now, id: MailboxId, arrivals: &[DiscoveredFile]) -> Result<(), Refused> {
-        let stamp = self.stamp(now);
-        let modseq = self.stamp(now).into();
+        let times = (self.stamp(now), self.stamp(now).into());
+        let is_adopting = self.is_adopting(id);
+
         for arrival in arrivals {
             let uid_validity = self.uid_validity(id)?;
             let next = self.assign_uids(id, 1)?.known().first().copied();
-            let listed = arrival.listed.as_ref();
             let is_free = |uid: &Uid| match next {
                 Some(next) => *uid >= next,
                 // The mailbox gets a home only when adoption completes. Until then, the UIDs that clients
                 // know are kept.
-                None => self.is_adopting(id) && uid.get() > self.greatest_uid(id, uid_validity),
+                None => is_adopting && uid.get() > self.greatest_uid(id, uid_validity),
             };
-            let uid = listed.map(|listed| listed.uid).filter(is_free).or(next);
-            let (entry, message, is_new) = self.identity(id, arrival, uid_validity.get(), uid)?;
+            let uid = arrival.listed_uid().filter(is_free).or(next);
 
-            let marks = arrival.legacy_data();
-            // The sender may have had no reply, and delivered the message again at another site (V7).
-            let has_outlived = self.recovery.lost_state && arrival.entry == Some(entry);
-            let header = EntryHeader {
-                message,
-                content: arrival.examined.content,
-                size: arrival.examined.size,
-                wire_size: arrival.examined.wire_size,
-                internal_date: arrival.examined.internal_date,
-                save_date: marks.and_then(|marks| marks.save_date).unwrap_or(now.unix_s()),
-                base: Arc::clone(&arrival.file.base),
-                delivery: has_outlived.then(|| entry.delivery()),
-                uidl: self.legacy_uidl(arrival, uid.map(|uid| (uid_validity, uid))),
-            };
+            let found = self.found_message(now, id, arrival, uid, times)?;
+            let expunged = arrival.legacy_data().filter(|marks| marks.is_expunged);
+            let expunged = expunged.map(|_| (found.stamp, found.append.entry));
+            self.issue_found(found);
 
-            let (system, keywords) =
-                marks.map_or((arrival.file.flags, &arrival.file.keywords), |m| (m.system, &m.keywords));
-            let named = keywords.iter().cloned().map(Flag::Keyword);
-            let flags: Vec<_> = system.iter().map(Flag::System).chain(named).collect();
-            let append =
-                Append { entry, mailbox: id, header, flags, uid: uid.map(|uid| (uid_validity, uid)) };
-            // Use stamp zero for a recovered message, because a peer may know that it was since removed,
-            // moved or read.
-            let stamp = if self.recovery.lost_state && !is_new { Stamp::ZERO } else { stamp };
-            let modseq = self.adopted_modseq(marks.and_then(|marks| marks.modseq), modseq);
-            self.issue_at(stamp, modseq, Op::Append(append));
-
-            // The file is already in place. If the index has newer flags than its name, placing renames it.
-            // The next scan would otherwise treat the name as an external change.
-            if system == arrival.file.flags && *keywords == arrival.file.keywords {
-                self.image.writeback.place.remove(&entry);
-            }
-            if marks.is_some_and(|marks| marks.is_expunged) {
+            if let Some((stamp, entry)) = expunged {
                 self.issue_expunge(stamp, &[entry]);
             }
-            if self.is_adopting(id) && !marks.map_or(arrival.file.fresh, |marks| marks.is_recent) {
+            if is_adopting && !arrival.is_recent() {
                 self.clear_recent_up_to(id, uid.map_or(0, Uid::get));
             }
         }
         Ok(())
+    }
+
+    fn found_message(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        arrival: &DiscoveredFile,
+        uid: Option<Uid>,
+        (stamp, modseq): (Stamp, ModSeq),
+    ) -> Result<FoundMessage, Refused> {
+        let uid_validity = self.uid_validity(id)?;
+        let (entry, message, is_new) = self.identity(id, arrival, uid_validity.get(), uid)?;
+        let uid = uid.map(|uid| (uid_validity, uid));
+        let marks = arrival.legacy_data();
+
+        // The sender may have had no reply, and delivered the message again at another site (V7).
+        let has_outlived = self.recovery.lost_state && arrival.entry == Some(entry);
+        let header = EntryHeader {
+            message,
+            content: arrival.examined.content,
+            size: arrival.examined.size,
+            wire_size: arrival.examined.wire_size,
+            internal_date: arrival.examined.internal_date,
+            save_date: marks.and_then(|marks| marks.save_date).unwrap_or(now.unix_s()),
+            base: Arc::clone(&arrival.file.base),
+            delivery: has_outlived.then(|| entry.delivery()),
+            uidl: self.legacy_uidl(arrival, uid),
+        };
+
+        let file = &arrival.file;
+        let (system, keywords) = marks.map_or((file.flags, &file.keywords), |m| (m.system, &m.keywords));
+        let flags =
+            system.iter().map(Flag::System).chain(keywords.iter().cloned().map(Flag::Keyword)).collect();
+        let is_outdated = system != file.flags || *keywords != file.keywords;
+
+        Ok(FoundMessage {
+            // Use stamp zero for a recovered message, because a peer may know that it was since removed,
+            // moved or read.
+            stamp: if self.recovery.lost_state && !is_new { Stamp::ZERO } else { stamp },
+            modseq: self.adopted_modseq(marks.and_then(|marks| marks.modseq), modseq),
+            append: Append { entry, mailbox: id, header, flags, uid },
+            named_flags: is_outdated
+                .then(|| FlagState { system: file.flags, keywords: file.keywords.clone() }),
+        })
     }
 
     /// Returns a file's entry id and message id, and whether they are newly allocated. An id in the file name
@@ -656,7 +718,7 @@ impl Owner {
         (uid_validity, uid): (u32, Uid),
         guid: &[u8],
     ) -> Result<EntryId, Refused> {
-        let mut hasher = blake3::Hasher::new_derive_key("roost 2026 imported entry");
+        let mut hasher = IMPORTED_ENTRY.clone();
         hasher.update(id.as_bytes()).update(&uid_validity.to_le_bytes()).update(&uid.get().to_le_bytes());
         hasher.update(guid);
         let mut random = [0; 8];
@@ -673,7 +735,7 @@ pub(crate) fn imported_message(guid: &str, content: ContentId) -> MessageId {
     if let Some(id) = MessageId::parse_hex(guid) {
         return id;
     }
-    let mut hasher = blake3::Hasher::new_derive_key("roost 2026 imported message");
+    let mut hasher = IMPORTED_MESSAGE.clone();
     hasher.update(guid.as_bytes()).update(content.as_bytes());
     let mut message = [0; 16];
     message.copy_from_slice(&hasher.finalize().as_bytes()[..16]);

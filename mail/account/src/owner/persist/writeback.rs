@@ -19,13 +19,13 @@ use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
-use crate::owner::persist::rescan::entry_in;
 use crate::owner::persist::reserve::is_deletion;
+use crate::owner::persist::retire::Retiring;
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
 use crate::owner::persist::sweep::SweepSchedule;
 use crate::owner::state::error::ImageError;
 use crate::owner::state::paging::CheckpointAuthor;
-use crate::owner::state::writeback_queue::{FileInMailbox, FlagState, ListEnd, PendingPlacement};
+use crate::owner::state::writeback_queue::{FlagState, ListEnd, PendingPlacement};
 use crate::snapshot::MailboxView;
 
 /// A record count that no account reaches. It forces an immediate checkpoint.
@@ -43,7 +43,8 @@ const PLACE_ATTEMPTS_MAX: u8 = 5;
 #[derive(Default)]
 pub(crate) struct Timers {
     pub(crate) sweep: SweepSchedule,
-    retry_unix_us: Option<u64>,
+    /// Unfinished write-back is due at this time, or else at once.
+    pub(super) retry_unix_us: Option<u64>,
     /// No tick is scheduled for a checkpoint before this time.
     checkpoint_unix_us: u64,
     pub(crate) let_go_unix_us: u64,
@@ -94,7 +95,10 @@ impl Owner {
             return;
         }
 
-        self.apply_writeback(now);
+        self.apply_some_writeback(now, Retiring::Slice);
+        if self.is_retiring_in_slices() {
+            return;
+        }
         if self.scan.vanished.has_recreated() {
             self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
             self.scan_recreated(now);
@@ -225,6 +229,10 @@ impl Owner {
 impl Owner {
     /// Moves directories and bodies to where the journal says they are.
     pub(crate) fn apply_writeback(&mut self, now: Now) {
+        self.apply_some_writeback(now, Retiring::All);
+    }
+
+    fn apply_some_writeback(&mut self, now: Now, retiring: Retiring) {
         if self.image.writeback.is_placed() {
             return;
         }
@@ -233,14 +241,14 @@ impl Owner {
             return self.log_failure("cannot update the mailbox directories; will retry", &error);
         }
         self.place_bodies(now);
-        self.retire_bodies(now);
+        self.retire_bodies(now, retiring);
         self.setup.format.end_changes();
     }
 
     /// The write-back of a deletion may need the home's reserve too, for the directories of the hold.
-    pub(crate) fn apply_writeback_of(&mut self, now: Now, records: &[Record]) {
+    pub(crate) fn apply_writeback_of(&mut self, now: Now, records: &[Record], retiring: Retiring) {
         if !(self.log.reserve.is_short() && is_deletion(records)) {
-            return self.apply_writeback(now);
+            return self.apply_some_writeback(now, retiring);
         }
         self.log.reserve.release();
         self.apply_writeback(now);
@@ -360,42 +368,6 @@ impl Owner {
 
     fn recent(&self, mailbox: MailboxId) -> u32 {
         self.image.view_builder.recent(mailbox)
-    }
-
-    fn retire_bodies(&mut self, now: Now) {
-        for departed in self.image.writeback.take_retiring() {
-            self.timers.sweep.note_release(now);
-
-            // A deleted mailbox's directory is retired as a whole.
-            let is_listed = self.setup.format.is_listed(&departed.base);
-            if is_listed && !self.mailbox_exists(departed.mailbox) {
-                self.remember_retired(now, departed);
-                continue;
-            }
-            // The message is retained and may be restored.
-            if !is_listed && entry_in(&departed.base).is_some_and(|entry| self.defer_release(entry, now)) {
-                continue;
-            }
-
-            match self.setup.format.retire(departed.mailbox, &departed.base, now.unix_s()) {
-                Err(error) if !error.is_not_found() => {
-                    tracing::warn!(account = %self.setup.account, %error, "cannot retire the file of a removed message; will retry");
-                    self.image.writeback.retire.push(departed);
-                }
-                Ok(()) | Err(_) => {
-                    self.note_body_moved(&departed.base, None);
-                    self.image.writeback.unsynced.insert(departed.mailbox);
-                    self.remember_retired(now, departed);
-                }
-            }
-        }
-    }
-
-    /// A stale owner can move a file back. Only a name that Roost has made shows that its message was removed.
-    fn remember_retired(&mut self, now: Now, departed: FileInMailbox) {
-        if self.is_shared() && entry_in(&departed.base).is_none() {
-            self.image.writeback.note_retired(departed, now.unix_us);
-        }
     }
 
     /// Queues renames that move messages out of `new` once a client has seen them.
@@ -587,6 +559,13 @@ impl Owner {
             && !self.recovery.uncommitted.is_pending()
     }
 
+    /// Commits a record that changes nothing.
+    pub(crate) fn renew_checkpoint_name(&mut self, now: Now) -> Result<(), Refused> {
+        let stamp = self.stamp(now);
+        self.issue(stamp, Op::Filled { entries: Vec::new() });
+        self.commit_now(now)
+    }
+
     pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), ImageError> {
         if !self.image.writeback.is_placed() || self.has_pending() {
             return Err(ImageError::WorkPending);
@@ -596,10 +575,7 @@ impl Owner {
         // needs a new record. A checkpoint also hides earlier uncommitted records, so their numbers must be
         // skipped first.
         if self.log.is_checkpoint_name_taken() || self.recovery.uncommitted.is_pending() {
-            let stamp = self.stamp(now);
-            self.issue(stamp, Op::Filled { entries: Vec::new() });
-            self.finish_batch(now, Vec::new());
-            self.check_healthy()?;
+            self.renew_checkpoint_name(now)?;
         }
 
         self.sync_placed(now)?;

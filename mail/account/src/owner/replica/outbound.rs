@@ -155,6 +155,12 @@ impl Owner {
             octets += bytes.as_ref().map_or(0, |held| held.size);
             outgoing.push(OutgoingRecord { record: record.clone(), bytes });
         }
+
+        // The sender looks for the body of a removed message in the hold.
+        let mut bodies = outgoing.iter().filter_map(|record| record.bytes.as_ref());
+        if self.is_retiring_in_slices() && bodies.any(|body| self.image.state.is_removed(body.entry)) {
+            self.apply_writeback(now);
+        }
         Ok(PeerBacklog::Records(outgoing))
     }
 

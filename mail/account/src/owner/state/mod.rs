@@ -34,6 +34,9 @@ use crate::owner::state::removal_notes::RemovalNotes;
 use crate::owner::state::view_builder::ViewBuilder;
 use crate::owner::state::writeback_queue::WritebackQueue;
 
+/// The encoding of an append fits into this.
+const OP_BYTES_USUAL: usize = 320;
+
 pub(crate) struct AccountImage {
     pub(crate) state: AccountState,
     pub(crate) view_builder: ViewBuilder,
@@ -80,15 +83,13 @@ impl AccountImage {
     /// Applies a record. Returns false if its operation was already applied, and an error if an earlier one
     /// is missing.
     pub(crate) fn apply(&mut self, record: &Record) -> Result<bool, ImageError> {
-        let encoded = options().serialize(&record.op)?;
         let taken = modseq_map::withdrawn_uids(self, &record.op);
         let unseen = self.unseen_targets(&record.op);
         let seen_before = self.seen_value_before(&record.op);
         let renumbered = self.renumberings(&record.op);
-        match self.state.apply(record, digest(record.dot, record.stamp, &encoded)) {
-            Applied::Known => Ok(false),
-            Applied::Gap => Err(ImageError::Gap { dot: record.dot }),
-            Applied::Done(mut effects) => {
+        match self.apply_to_state(record)? {
+            None => Ok(false),
+            Some(mut effects) => {
                 self.view_builder.pending.renumbered.extend(renumbered);
                 if let Some((mailbox, key, before)) = seen_before {
                     self.mark_seen_changes(mailbox, &key, &before, record.modseq);
@@ -96,9 +97,6 @@ impl AccountImage {
                     effects.mailboxes.clear();
                 }
 
-                // Operations from configuration have stamp 0 and a separate modseq (R-ID2). The next change
-                // must follow both (I6).
-                self.state.clock_mut().observe(Stamp::from_u64(record.modseq.0));
                 let foreign = record.dot.rid().site() != self.state.clock().site();
                 let shows = self.track_bodies(record, foreign);
 
@@ -170,6 +168,23 @@ impl AccountImage {
                 }
                 self.state.end_change();
                 Ok(true)
+            }
+        }
+    }
+
+    /// Leaves the views and the write-back to the caller. Returns `None` if the operation was already applied.
+    pub(crate) fn apply_to_state(&mut self, record: &Record) -> Result<Option<Effects>, ImageError> {
+        let mut encoded = Vec::with_capacity(OP_BYTES_USUAL);
+        options().serialize_into(&mut encoded, &record.op)?;
+
+        match self.state.apply(record, digest(record.dot, record.stamp, &encoded)) {
+            Applied::Known => Ok(None),
+            Applied::Gap => Err(ImageError::Gap { dot: record.dot }),
+            Applied::Done(effects) => {
+                // Operations from configuration have stamp 0 and a separate modseq (R-ID2). The next change
+                // must follow both (I6).
+                self.state.clock_mut().observe(Stamp::from_u64(record.modseq.0));
+                Ok(Some(effects))
             }
         }
     }

@@ -109,7 +109,7 @@ pub(crate) struct WritebackQueue {
     pub(crate) rearrange: bool,
     pub(crate) place: BTreeMap<EntryId, PendingPlacement>,
     pub(crate) retire: Vec<FileInMailbox>,
-    /// The entries whose files are queued to be retired.
+    /// The entries whose files may be queued to be retired.
     left: HashSet<EntryId>,
     /// File locations of messages that are in a mailbox but hidden, such as duplicate deliveries and messages
     /// that wait for a UID.
@@ -220,14 +220,17 @@ impl WritebackQueue {
         if is_reference(&old.base) {
             return;
         }
+        self.note_outdated_name(entry, FlagState::of(old), modseq);
+    }
 
+    /// Queues a rename of a file that may still show the flags `left`.
+    pub(crate) fn note_outdated_name(&mut self, entry: EntryId, left: FlagState, modseq: ModSeq) {
         self.queue_rename(entry);
         let Some(behind) = self.behind.get_mut(&entry) else { return };
         let changed_unix_us = Stamp::from_u64(modseq.0).unix_ms() * 1000;
         self.unwritten.remove(&(behind.changed_unix_us, entry));
         self.unwritten.insert((changed_unix_us, entry));
         behind.changed_unix_us = changed_unix_us;
-        let left = FlagState::of(old);
         behind.former.retain(|(_, previous)| *previous != left);
         behind.former.push((self.epoch, left));
         if behind.former.len() > FLAG_HISTORY_MAX {
@@ -360,9 +363,13 @@ impl WritebackQueue {
         (likest.differences(seen) <= have.differences(seen)).then(|| likest.clone())
     }
 
-    /// Takes the files that are queued to be retired.
-    pub(crate) fn take_retiring(&mut self) -> Vec<FileInMailbox> {
-        self.left.clear();
+    /// Takes the first files that are queued to be retired.
+    pub(crate) fn take_retiring(&mut self, count: usize) -> Vec<FileInMailbox> {
+        if count < self.retire.len() {
+            return self.retire.drain(..count).collect();
+        }
+
+        self.left = HashSet::new();
         std::mem::take(&mut self.retire)
     }
 
@@ -399,7 +406,7 @@ impl WritebackQueue {
     pub(crate) fn resume(&mut self, oldest: Epoch, now_unix_us: u64) -> bool {
         self.oldest = oldest;
         self.departed_unix_us = now_unix_us;
-        let retiring = self.take_retiring();
+        let retiring = self.take_retiring(usize::MAX);
         self.departed.extend(retiring);
         !(self.departed.is_empty() && self.behind.is_empty() && self.place.is_empty())
     }

@@ -193,6 +193,9 @@ fn an_account_that_stays_open_drops_the_fields_of_its_removed_messages() {
     let mailbox = id_of(&inbox.owner, "INBOX").into();
     let which = Expunge::Exactly(uids(&Vec::from_iter(1..=590)));
     inbox.world.run(&mut inbox.owner, Change::Expunge { mailbox, which });
+    while inbox.owner.is_retiring_in_slices() {
+        inbox.owner.tick(inbox.world.now);
+    }
     inbox.world.later(601);
     inbox.owner.tick(inbox.world.now);
 

@@ -144,9 +144,26 @@ impl ViewBuilder {
             builder.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), reported, &mut shown);
         }
 
-        builder.shown = VisibleIndex::of(shown);
+        builder.shown.extend(shown);
         builder.pending.returned.clear();
         builder
+    }
+
+    /// Builds the view of an empty mailbox again, after its messages were added to the state alone.
+    pub(crate) fn fill_mailbox(&mut self, state: &AccountState, id: MailboxId, modseqs: Vec<(Uid, ModSeq)>) {
+        let Some(draft) = self.drafts.get_mut(&id) else { return };
+        draft.finish(state, &self.pending);
+
+        let reported = draft.view.uid_next;
+        let mut kept = draft.save(modseqs);
+        kept.highest_modseq =
+            kept.modseqs.iter().map(|(_, modseq)| *modseq).fold(kept.highest_modseq, ModSeq::max);
+
+        let mut shown = Vec::with_capacity(kept.modseqs.len());
+        let returned = std::mem::take(&mut self.pending.returned);
+        self.load_mailbox(state, (id, kept), reported, &mut shown);
+        self.pending.returned = returned;
+        self.shown.extend(shown);
     }
 
     /// The UIDNEXT announced to clients for each mailbox.

@@ -17,18 +17,22 @@ use crate::snapshot::{MailboxView, Vanished};
 #[derive(Default)]
 pub(super) struct VisibleIndex(PagedMap<{ EntryId::BYTES }>);
 
-fn encoded_place((mailbox, uid): (MailboxId, Uid)) -> Vec<u8> {
-    [&mailbox.as_bytes()[..], &uid.get().to_le_bytes()].concat()
+fn encoded_place((mailbox, uid): (MailboxId, Uid)) -> [u8; MailboxId::BYTES + size_of::<u32>()] {
+    let mut encoded = [0; _];
+    encoded[..MailboxId::BYTES].copy_from_slice(mailbox.as_bytes());
+    encoded[MailboxId::BYTES..].copy_from_slice(&uid.get().to_le_bytes());
+    encoded
 }
 
 impl VisibleIndex {
-    pub(super) fn of(mut places: Vec<(EntryId, (MailboxId, Uid))>) -> Self {
-        places.sort_unstable();
-        let mut map = MapBuilder::default();
+    pub(super) fn extend(&mut self, mut places: Vec<(EntryId, (MailboxId, Uid))>) {
+        places.sort_unstable_by_key(|(entry, _)| *entry);
+
+        let mut map = MapBuilder::from(std::mem::take(&mut self.0));
         for (entry, place) in places {
             map.insert(*entry.as_bytes(), &encoded_place(place));
         }
-        Self(map.finish())
+        self.0 = map.finish();
     }
 
     pub(super) fn len(&self) -> usize {

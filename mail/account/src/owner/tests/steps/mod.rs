@@ -17,6 +17,8 @@ use crate::owner::state::paging::PageUnreadable;
 
 mod adopted;
 mod altmove;
+mod at_once;
+mod bulk;
 mod storage;
 mod stores;
 

@@ -21,6 +21,8 @@ pub(super) fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), R
         Release::begin(Arc::clone(&world.fs), root, to, snapshot.mailboxes.keys(), 1_767_225_000)?;
     for (name, entry) in &snapshot.mailboxes {
         let view = entry.view.as_ref().unwrap();
+        let mut keywords = std::collections::BTreeSet::from([model::Keyword::new("$Work").unwrap()]);
+        keywords.extend(view.iter().flat_map(|message| message.flag_state().keywords().to_vec()));
         let mut mailbox = release.mailbox(&Mailbox {
             name: name.clone(),
             guid: view.id,
@@ -28,7 +30,7 @@ pub(super) fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), R
             uid_next: view.uid_next,
             highest_modseq: view.highest_modseq.0,
             first_recent: view.uid_next.get(),
-            keywords: vec![model::Keyword::new("$Work").unwrap()],
+            keywords: keywords.into_iter().collect(),
             has_pop3_uidls: false,
             has_pop3_orders: false,
             access: [("bob", "lr".to_owned())].into_iter().collect(),

@@ -157,9 +157,13 @@ impl Stores {
         );
         let making = tempfile::Builder::new().prefix("making-").tempdir_in(&self.data)?;
         chown_to_server(making.path())?;
-        let (from, root) = (making.path().join("from"), making.path().join("root"));
-        self.link(&from, 0..count)?;
+        let root = making.path().join("root");
         make_dir(&root)?;
+
+        // The sandbox lets a node read only below its mail root.
+        let from = root.join("from");
+        self.link(&from, 0..count)?;
+
         let mut server = Server::start(Setup {
             users: 1,
             mail_root: Some(root.clone()),
@@ -188,6 +192,8 @@ impl Stores {
         let ran = run_with(&mut import, b"", IMPORT_TIMEOUT)?;
         ensure!(ran.status.success(), "{import:?} ended with {}: {}", ran.status, ran.combined_output());
         server.stop()?;
+
+        remove(&from)?;
         fs::rename(root, &kept)?;
         Ok(kept)
     }

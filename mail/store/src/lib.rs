@@ -21,6 +21,7 @@ pub mod read_only;
 pub mod seeded;
 pub mod spool;
 mod spool_memory;
+mod spool_removal;
 pub mod strays;
 mod text;
 pub mod transform;

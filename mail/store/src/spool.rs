@@ -26,7 +26,10 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::body::Body;
 use crate::dovecot::dbox::read_at;
 use crate::spool_memory::{HeldOctets, SpoolMemory};
+use crate::spool_removal::{EarlierRuns, Leftover, Removal};
 use crate::transform::{DecodedBody, Encoder, Encoding, Magic};
+
+pub use crate::spool_removal::Remover;
 
 /// Bytes buffered before the file is created, and between writes.
 pub const MEMORY_MAX: usize = 128 * 1024;
@@ -302,82 +305,6 @@ impl Drop for Spooled {
             SpoolState::Stable | SpoolState::Lost(_) => {}
         }
         removal.remove(Leftover::Name(std::mem::take(&mut self.path)));
-    }
-}
-
-/// A file handle or path that needs cleanup.
-enum Leftover {
-    /// Closing a file can block on the file server. On NFS it must be closed before it is unlinked.
-    File(Box<dyn File>),
-    Body(Box<Body>),
-    Name(PathBuf),
-}
-
-/// How leftovers are cleaned up. Any file that remains is swept at the next start.
-#[derive(Clone)]
-enum Removal {
-    /// By the thread that drops the message.
-    AtOnce(Arc<dyn Fs>),
-    /// By a background thread that may block.
-    Background(mpsc::Sender<Leftover>),
-}
-
-impl Removal {
-    fn remove(&self, leftover: Leftover) {
-        match self {
-            Self::AtOnce(fs) => remove(&**fs, leftover),
-            // If the thread has exited, the file remains.
-            Self::Background(remover) => drop(remover.send(leftover)),
-        }
-    }
-}
-
-fn remove(fs: &dyn Fs, leftover: Leftover) {
-    match leftover {
-        Leftover::File(file) => drop(file),
-        Leftover::Body(body) => drop(body),
-        Leftover::Name(path) => {
-            if let Err(error) = fs.unlink_auxiliary(&path) {
-                tracing::debug!(%error, "cannot remove a spool file; it stays until the next start");
-            }
-        }
-    }
-}
-
-/// Cleans up spool files on a dedicated thread, because messages are dropped on threads that must not block.
-pub struct Remover {
-    fs: Arc<dyn Fs>,
-    leftovers: mpsc::Receiver<Leftover>,
-    unswept: Option<EarlierRuns>,
-}
-
-impl Remover {
-    /// Runs until the spool and all its messages have been dropped.
-    pub fn run(mut self) {
-        while let Ok(leftover) = self.leftovers.recv() {
-            remove(&*self.fs, leftover);
-            // A leftover shows that the volume was writable recently, so retry the startup sweep.
-            self.unswept.take_if(|earlier| earlier.sweep(&*self.fs).is_ok());
-        }
-    }
-}
-
-/// Identifies the spool files left by earlier runs.
-struct EarlierRuns {
-    directory: PathBuf,
-    /// The file name prefix of the current run.
-    ours: String,
-}
-
-impl EarlierRuns {
-    fn sweep(&self, fs: &dyn Fs) -> Result<()> {
-        fs.create_dir_all(&self.directory)?;
-        for entry in fs.read_dir(&self.directory)? {
-            if !entry.name.as_encoded_bytes().starts_with(self.ours.as_bytes()) {
-                fs.unlink_auxiliary(&self.directory.join(entry.name))?;
-            }
-        }
-        Ok(())
     }
 }
 

@@ -52,6 +52,8 @@ pub(super) struct Person {
     pub(super) withheld_from: Option<SiteId>,
     /// The site of the operator's commands since the last audit. The other site may not know of them.
     pub(super) managed_at: Option<SiteId>,
+    /// Whether the home was moved by hand while a site was stopped, which has not looked for it since.
+    pub(super) has_unseen_home: bool,
     /// Whether mail of another account may still be on its way to this one.
     pub(super) is_merging: bool,
     pub(super) is_held: bool,
@@ -324,6 +326,7 @@ impl Model {
         }
         for person in 0..self.people.len() {
             self.people[person].managed_at = None;
+            self.people[person].has_unseen_home = false;
             self.people[person].is_merging = false;
             self.name_is_known(person);
         }

@@ -176,6 +176,8 @@ impl Run {
         let may_await_rename =
             |person: &Person| person.managed_at.is_some() && person.name.ends_with(".test");
         people.retain(|person| self.outage.is_none() || !may_await_rename(person));
+        // Only the user database says where such a home is. Without that entry, the site keeps the store aside and warns.
+        people.retain(|person| !person.has_unseen_home);
 
         let person = self.rng.pick(&people)?.clone();
         let site = person.managed_at.unwrap_or_else(|| self.pick_active_site());

@@ -155,6 +155,7 @@ fn move_home(run: &Run, person: &Person, to: Option<&str>) -> Result<()> {
             site.note(&format!("mv {from} {to}"));
             fs::rename(site.named_home(person, from), site.named_home(person, to))?;
         }
+        run.model().people[person.id].has_unseen_home = matches!(run.outage, Some(Outage::Stopped(_)));
     }
     Ok(())
 }

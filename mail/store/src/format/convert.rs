@@ -133,9 +133,12 @@ impl ConvertedFormat {
             return former.dboxes[0].remove_unused_objects(&[]).map(|()| 0);
         };
         let remaining = maildir.remove_converted(epoch, &read_marker(&**fs, home)?.lines().collect())?;
-        // An empty directory at a configured location looks like an unmounted volume.
+        // An empty directory at a configured location looks like an unmounted volume. Dovecot takes `tmp` as proof
+        // that the other two exist.
         if home.configured_store().is_some_and(|at| at.root == home.maildir()) {
-            fs.create_dir_all(&home.maildir().join("tmp"))?;
+            for name in ["cur", "new", "tmp"] {
+                fs.create_dir_all(&home.maildir().join(name))?;
+            }
         }
         publish(&**fs, &home.roost_dir(), MARKER, b"").map(|()| remaining)
     }

@@ -116,7 +116,7 @@ impl FollowedSite {
     }
 
     fn reload(&mut self, file: &Path, keys: &KeyFiles, handed: &Copies) -> ReloadOutcome {
-        reload_socket::reload_with(file, keys, handed, |new, keys| {
+        reload_socket::reload_with(file, keys, handed, None, |new, keys| {
             let mut config = self.config.clone();
             config.cluster.member = new.cluster.member;
             config.cluster.tls = new.cluster.tls;

@@ -60,21 +60,50 @@ impl Replicator {
         Box::pin(async move {
             let names = account.names();
             let peers = self.peers.iter().filter(|peer| peer.policy.sends(&names));
-            let each = peers.map(|peer| async move {
-                let mut progress = Agreement::Unanswered;
-                tokio::select! {
-                    agreed = self.agree_with(peer, account, offered, &mut progress) => {
-                        agreed.map_or(Agreement::Skipped, |()| Agreement::Reached)
-                    }
-                    () = peer.wait_until_down() => Agreement::Skipped,
-                    () = tokio::time::sleep_until(until.into()) => progress,
-                }
-            });
+            let each = peers.map(|peer| self.agree_until(peer, account, offered, until));
             match join_all(each).await.into_iter().max() {
                 Some(agreement) => agreement,
                 None => self.await_first_copy(account, until).await,
             }
         })
+    }
+
+    /// Waits as [`Self::agree`] does. Returns the sites that have the account, and may still lack a part of `offered`.
+    pub async fn unconfirmed_sites(
+        self: &Arc<Self>,
+        account: &Arc<dyn Replica>,
+        offered: &VersionVector,
+        until: Instant,
+    ) -> Vec<String> {
+        let names = account.names();
+        let peers = self.peers.iter().filter(|peer| peer.policy.sends(&names) || peer.policy.accepts(&names));
+        let names = &names;
+        let each = peers.map(|peer| async move {
+            let is_confirmed = peer.policy.sends(names)
+                && matches!(
+                    self.agree_until(peer, account, offered, until).await,
+                    Agreement::Reached | Agreement::Incomplete
+                );
+            (!is_confirmed).then(|| peer.name.clone())
+        });
+        join_all(each).await.into_iter().flatten().collect()
+    }
+
+    async fn agree_until(
+        self: &Arc<Self>,
+        peer: &Arc<PeerSite>,
+        account: &Arc<dyn Replica>,
+        offered: &VersionVector,
+        until: Instant,
+    ) -> Agreement {
+        let mut progress = Agreement::Unanswered;
+        tokio::select! {
+            agreed = self.agree_with(peer, account, offered, &mut progress) => {
+                agreed.map_or(Agreement::Skipped, |()| Agreement::Reached)
+            }
+            () = peer.wait_until_down() => Agreement::Skipped,
+            () = tokio::time::sleep_until(until.into()) => progress,
+        }
     }
 
     /// Whether [`Agreement::Reached`] means that no peer has more of this user's account.

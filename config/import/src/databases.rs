@@ -19,7 +19,7 @@ use crate::{Impact, Importer};
 
 /// The static fields that Roost uses or can do without.
 const FIELDS: &str = "home mail mail_path mail_driver uid gid user username domain sieve acl_groups allow_nets \
-    allow_real_nets nologin nodelay fail quota_storage_size quota_message_count";
+    allow_real_nets nologin nodelay fail quota_storage_size quota_message_count quota2_rule";
 
 impl Importer {
     pub(crate) fn databases(&mut self) {

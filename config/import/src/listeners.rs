@@ -36,6 +36,14 @@ fn in_run(path: &Path) -> std::path::PathBuf {
     path.strip_prefix("/var/run").map_or_else(|_| path.to_owned(), |rest| Path::new("/run").join(rest))
 }
 
+/// DIRECTORY, if the files are `DIRECTORY/NAME/fullchain.pem` and its `privkey.pem`.
+fn certificate_directory(files: &Table) -> Option<&Path> {
+    let certificate = Path::new(files.text_at("certificate")?);
+    let is_pair = certificate.ends_with("fullchain.pem")
+        && certificate.with_file_name("privkey.pem") == Path::new(files.text_at("key")?);
+    certificate.parent()?.parent().filter(|_| is_pair)
+}
+
 impl Importer {
     pub(crate) fn tls(&mut self) {
         // Without protocols, Dovecot only checks passwords for an MTA.
@@ -50,13 +58,11 @@ impl Importer {
             Some(files) => self.out.put("tls", files),
             None => self.unsupported("ssl_cert", "no certificate and key files are named, so clients get a self-signed certificate; set them in [tls]"),
         }
+        let mut named = Vec::new();
         for block in conf.blocks.iter_mut().filter(|block| block.kind == "local_name") {
-            let Some(mut files) = self.certificate(block) else { continue };
-            for name in block.name.split_whitespace() {
-                files.put("name", name);
-                self.out.push("tls.sni", files.clone());
-            }
+            named.extend(self.certificate(block).map(|files| (block.name.clone(), files)));
         }
+        self.further_certificates(&named);
         self.conf = conf;
 
         match self.conf.take("ssl_min_protocol").map(|version| version.to_ascii_lowercase()).as_deref() {
@@ -80,7 +86,11 @@ impl Importer {
         let key = file(keys[1])?;
         block.take_any(keys.as_flattened());
 
-        if let Some(path) = [&key, &certificate].into_iter().find(|path| is_private(Path::new(path))) {
+        // One note stands for all certificates.
+        let is_noted = self.findings.iter().any(|finding| finding.setting == "ssl_key");
+        if let Some(path) =
+            [&key, &certificate].into_iter().find(|path| !is_noted && is_private(Path::new(path)))
+        {
             let advice = format!(
                 "unless the mail user can read {path}, the node does not see a renewed certificate; \
                  run `roost config reload` as root in the renewal hook"
@@ -88,6 +98,24 @@ impl Importer {
             self.report(Impact::Note, "ssl_key", advice);
         }
         Some(table([("certificate", certificate), ("key", key)]))
+    }
+
+    /// Each pair of files comes with its server names.
+    fn further_certificates(&mut self, named: &[(String, Table)]) {
+        let mut directories = named.iter().map(|(_, files)| certificate_directory(files));
+        if let Some(Some(first)) = directories.next()
+            && directories.all(|other| other == Some(first))
+        {
+            return self.out.put("tls.directory", first.display().to_string());
+        }
+
+        for (names, files) in named {
+            for name in names.split_whitespace() {
+                let mut entry = files.clone();
+                entry.put("name", name);
+                self.out.push("tls.sni", entry);
+            }
+        }
     }
 
     pub(crate) fn listeners(&mut self) {

@@ -8,6 +8,13 @@ use crate::homes::{database_text, passwd_text};
 use crate::output::Put as _;
 use crate::values::{bytes, flag, number, size, text, words};
 
+const ROOTS_MAX: usize = 9;
+
+/// Whether all users of a domain share the root, as in `dict:NAME:%d:URI`.
+fn is_of_domain(root: &str) -> bool {
+    matches!(root.split(':').collect::<Vec<_>>()[..], ["dict", _, "%d" | "%Ld" | "%{domain}", ..])
+}
+
 impl Importer {
     pub(crate) fn quota(&mut self) {
         if self.out.at("listen.quota_policy").is_some() {
@@ -62,6 +69,7 @@ impl Importer {
             ("quota_storage_grace", "quota.grace", |grace| bytes(grace).and(text(grace))),
         ]);
         self.quota_rules();
+        self.further_roots();
 
         if self.has_plugin("quota_clone") {
             let dict = self.dict_of_plugin("quota_clone");
@@ -119,11 +127,42 @@ impl Importer {
                 );
                 self.out.put_some("quota.report_to", dict);
             }
+            // With the same rule, the account's limit never applies before the group's.
+            _ if is_of_domain(root) => self.domain_root("quota"),
             _ => self.unsupported(
                 "quota",
-                "Roost counts each user's own messages; it has no filesystem or domain quota",
+                "Roost counts the messages of a user or a domain; it has no filesystem quota",
             ),
         }
+    }
+
+    /// Of the further roots, the first one for the domain becomes the users' group.
+    fn further_roots(&mut self) {
+        let is_usable = |root: &str| is_of_domain(root) && !root.contains("noenforcing");
+        let mut names = (2..=ROOTS_MAX).map(|number| format!("quota{number}"));
+        let Some(name) = names.find(|name| self.conf.get(name).is_some_and(is_usable)) else { return };
+        if self.out.at("quota.group_rule_field").is_some() {
+            return;
+        }
+
+        self.conf.take(&name);
+        self.domain_root(&name);
+        if let Some(rule) = self.conf.take(&format!("{name}_rule")) {
+            for entry in self.userdbs() {
+                entry.put("default_fields.quota_group_rule", rule.as_str());
+            }
+        }
+    }
+
+    fn domain_root(&mut self, name: &str) {
+        self.out.put("quota.group_rule_field", format!("{name}_rule"));
+        for entry in self.userdbs() {
+            entry.put("default_fields.quota_group", "%d");
+        }
+
+        let text = "each domain is now a quota group. Roost keeps its sum itself and no longer writes the dictionary, so \
+            read it with `roost quota get -A --by domain`. A user counts once her store is adopted";
+        self.note(name, text);
     }
 
     fn quota_rules(&mut self) {

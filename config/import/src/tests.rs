@@ -518,3 +518,36 @@ fn notes_that_differ_only_in_a_path_become_one() {
     ]);
     assert_eq!(folded, [note("read /a, then go (and 2 more like it)"), note("other")]);
 }
+
+#[test]
+fn a_quota_root_for_the_domain_becomes_a_group() {
+    let plugin = "mail_plugins = quota;plugin {;quota = count:User;quota_rule = *:storage=1G;";
+    let (config, unsupported) =
+        with(&format!("{plugin}quota2 = dict:Domain:%d:proxy::quota;quota2_rule = *:storage=5G;}}"));
+    assert_eq!(unsupported, "");
+    assert_eq!(config.quota.group_rule_field, "quota2_rule");
+
+    let fields = &config.auth.passdb[0].default_fields;
+    assert_eq!([&fields["quota_group"], &fields["quota_group_rule"]], ["%d", "*:storage=5G"]);
+    assert!(with(&format!("{plugin}quota2 = fs:Disk;}}")).1.contains("quota2"));
+}
+
+#[test]
+fn certificates_in_one_directory_need_no_entry_each() {
+    let pair = |directory: &str| {
+        format!("ssl_cert = <{directory}/fullchain.pem;ssl_key = <{directory}/privkey.pem;")
+    };
+    let imported = |second: &str| {
+        let blocks = format!(
+            "local_name a.example {{;{}}};local_name b.example {{;{}}}",
+            pair("/live/a"),
+            pair(second)
+        );
+        with(&format!("ssl = yes;{}{blocks}", pair("/own"))).0.tls
+    };
+
+    let tls = imported("/live/b");
+    assert_eq!((tls.directory.as_deref(), tls.sni.len()), (Some(Path::new("/live")), 0));
+    let tls = imported("/elsewhere/b");
+    assert_eq!((tls.directory.as_deref(), tls.sni.len()), (None, 2));
+}

@@ -138,6 +138,7 @@ pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
     retention::check(&config.retention, reader);
     backup::check(config, reader);
     acl::check(&config.acl, reader);
+    api::check(&config.api, reader);
     limits::check(&config.limits, reader);
     metrics::check(&config.metrics, reader);
     lua::check(&config.lua, reader);

@@ -34,6 +34,10 @@ section! {
         /// Defaults for the fields quota_rule, quota_rule2 and so on, such as "Trash:storage=+100M".
         #[key(reload = Reload::Live)]
         rules: Vec<String> = Vec::new(),
+        /// The field of the user database that has the limits of a user's quota_group, such as Dovecot's quota2_rule.
+        /// A user without it gets quota_group_rule.
+        #[key(reload = Reload::Live)]
+        group_rule_field: String = "quota_group_rule".to_owned(),
         /// The dictionary that receives priv/quota/storage and priv/quota/messages after each change.
         #[key(copied = Copied::AtFirst)]
         report_to: Option<String> = None,

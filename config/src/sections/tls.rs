@@ -1,11 +1,12 @@
 //! `[tls]`: the certificates that clients see.
 
 use std::collections::HashSet;
+use std::path::PathBuf;
 
 use crate::check::check_key_pair;
 use crate::file::Reader;
 use crate::key::OnRole::Used;
-use crate::key::Scope;
+use crate::key::{Reload, Scope};
 use crate::named::IdentityFile;
 use crate::section::{Tables, section};
 use crate::value::TlsVersion;
@@ -25,8 +26,12 @@ section! {
         /// Whether plain listeners offer STARTTLS.
         #[key(edge = Used)]
         starttls: bool = true,
-        /// Additional certificates, selected by the server name that the client requests (SNI).
-        #[key(scope = Scope::Node, edge = Used, arbiter = Used)]
+        /// A directory such as /etc/letsencrypt/live, in which each subdirectory has a fullchain.pem and a privkey.pem.
+        /// A client gets the certificate that has the server name it requests (SNI). A reload reads the directory again.
+        #[key(scope = Scope::Node, edge = Used, arbiter = Used, reload = Reload::Live)]
+        directory: Option<PathBuf> = None,
+        /// Certificates for single server names. They come before those in tls.directory.
+        #[key(scope = Scope::Node, edge = Used, arbiter = Used, reload = Reload::Live)]
         sni: Tables<Sni> = Tables::default(),
     }
 }

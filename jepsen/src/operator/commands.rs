@@ -31,6 +31,10 @@ const COMMANDS: &[(&str, Coverage)] = &[
     ("account relocate", Action("relocate")),
     ("account rename", Action("rename")),
     ("account restored", Action("tend-account")),
+    (
+        "account secure",
+        Omitted("it combines `kick`, `password revoke` and `sieve activate`, which have actions"),
+    ),
     ("account undelete", Action("undelete")),
     ("acl add", Action("share-briefly")),
     ("acl delete", Action("share-briefly")),

@@ -13,6 +13,8 @@ use crate::{Unavailable, UserName};
 
 /// The services to which an app password can be limited.
 pub const SERVICES: [&str; 5] = ["imap", "pop3", "smtp", "sieve", "jmap"];
+/// The one service of an expired password. No login has it.
+const EXPIRED: &str = "expired";
 const PREFIX: &str = "app-";
 const LENGTH: usize = 24;
 /// Leaves out the characters that are easy to confuse.
@@ -33,7 +35,7 @@ pub struct AppPassword {
 pub type AppPasswordId = u64;
 
 pub type FetchedPasswords = Pin<Box<dyn Future<Output = Result<Vec<AppPassword>, Unavailable>> + Send>>;
-/// Fetches a user's unexpired app passwords from the account, on whichever node owns it.
+/// Fetches a user's app passwords from the account, on whichever node owns it. Each is [as of now](AppPassword::as_of).
 pub type FetchPasswords = Box<dyn Fn(UserName) -> FetchedPasswords + Send + Sync>;
 
 impl AppPassword {
@@ -58,13 +60,29 @@ impl AppPassword {
         self.expires.is_some_and(|expires| expires <= now_s)
     }
 
+    /// The form for a login at this time. An expired password is still recognized, and opens no service.
+    #[must_use]
+    pub fn as_of(mut self, now_s: i64) -> Self {
+        if self.is_expired(now_s) {
+            self.services = vec![EXPIRED.to_owned()];
+        }
+        self
+    }
+
     pub(crate) fn has_form(password: &str) -> bool {
         password.strip_prefix(PREFIX).is_some_and(|random| random.len() == LENGTH)
     }
 
-    pub(crate) fn accepts(&self, password: &str, service: &str) -> bool {
-        let is_right = hex::encode(Sha256::digest(password)).as_bytes().ct_eq(self.sha256.as_bytes());
-        bool::from(is_right)
-            && (self.services.is_empty() || self.services.iter().any(|known| known == service))
+    pub(crate) fn is(&self, password: &str) -> bool {
+        hex::encode(Sha256::digest(password)).as_bytes().ct_eq(self.sha256.as_bytes()).into()
+    }
+
+    /// Why the password does not open the service.
+    pub(crate) fn obstacle(&self, service: &str) -> Option<String> {
+        if self.services == [EXPIRED] {
+            return Some("the app password has expired".to_owned());
+        }
+        let is_allowed = self.services.is_empty() || self.services.iter().any(|known| known == service);
+        (!is_allowed).then(|| format!("the app password is only for {}", self.services.join(", ")))
     }
 }

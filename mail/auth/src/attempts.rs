@@ -23,6 +23,16 @@ pub struct LoginAttempt<'a> {
     pub facts: &'a LoginContext,
     /// Why the login was refused, in words for a help desk.
     pub refusal: Option<&'a str>,
+    /// The label of the app password that the client gave.
+    pub app_password: Option<&'a str>,
+}
+
+/// What the check of a login has found out besides its outcome. The client must not learn it.
+#[derive(Clone, Default)]
+pub(crate) struct LoginDetails {
+    /// Why the right credentials would have been refused too.
+    pub(crate) obstacle: Option<String>,
+    pub(crate) app_password: Option<String>,
 }
 
 /// Only the first call in a process has an effect.
@@ -50,25 +60,31 @@ fn report_password(user: &str, facts: &LoginContext, password: Password) {
 }
 
 pub fn report_refusal(user: &str, facts: &LoginContext, why: &str) {
-    report(LoginAttempt { user, facts, refusal: Some(why) });
+    report(LoginAttempt { user, facts, refusal: Some(why), app_password: None });
 }
 
-pub(crate) fn report_outcome(user: &str, facts: &LoginContext, outcome: &LoginOutcome) {
+pub(crate) fn report_outcome(
+    user: &str,
+    facts: &LoginContext,
+    outcome: &LoginOutcome,
+    details: &LoginDetails,
+) {
+    let app_password = details.app_password.as_deref();
     let why = match outcome {
         LoginOutcome::Ok(record) => {
             report_password(user, facts, Password::Right);
-            return report(LoginAttempt { user: record.user.as_str(), facts, refusal: None });
+            return report(LoginAttempt { user: record.user.as_str(), facts, refusal: None, app_password });
         }
         LoginOutcome::BadCredentials => {
             report_password(user, facts, Password::Wrong);
-            "wrong password, or no such user"
+            details.obstacle.as_deref().unwrap_or("wrong password, or no such user")
         }
         LoginOutcome::Disabled => "the user database does not allow this login",
         LoginOutcome::PlaintextForbidden => "the client sent the password without TLS",
         // The reason is the operator's business, and is in the log.
         LoginOutcome::TemporaryFailure(_) => "the password could not be checked just then",
     };
-    report_refusal(user, facts, why);
+    report(LoginAttempt { user, facts, refusal: Some(why), app_password });
 }
 
 fn report(attempt: LoginAttempt<'_>) {

@@ -17,6 +17,7 @@ mod store;
 mod table;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 pub use entry::{Entry, Placement};
 pub use interim::InterimMail;
@@ -27,3 +28,4 @@ pub use record::{
 pub use shares::{Share, ShareTable};
 pub use store::{Catalog, Merging, Store};
 pub use table::{NameConflict, SHARDS, Table};
+pub use usage::{Amount, Membership, Usage, UsageTable};

@@ -120,17 +120,25 @@ impl<T: Merging> Store<T> {
     pub fn write(&self, entries: impl IntoIterator<Item = T::Entry>) -> Result<()> {
         let changed: Vec<T::Entry> =
             entries.into_iter().filter_map(|entry| self.read().merged(entry)).collect();
-        let mut written = Vec::new();
-        for chunk in changed.chunks(FULL_FILE_ENTRIES) {
-            written.push((self.write_file(chunk)?, chunk.len()));
-        }
+        let written = self.write_files(&changed)?;
 
         self.include(changed);
         self.files.lock().extend(written);
         Ok(())
     }
 
-    /// Merges entries that are durable elsewhere, for when the volume cannot be written.
+    /// Makes entries durable that were only [included](Self::include). Blocking.
+    pub fn save(&self, entries: &[T::Entry]) -> Result<()> {
+        let written = self.write_files(entries)?;
+        self.files.lock().extend(written);
+        Ok(())
+    }
+
+    fn write_files(&self, entries: &[T::Entry]) -> Result<BTreeMap<String, usize>> {
+        entries.chunks(FULL_FILE_ENTRIES).map(|chunk| Ok((self.write_file(chunk)?, chunk.len()))).collect()
+    }
+
+    /// Merges entries without writing them, because they are durable elsewhere or can be found again.
     pub fn include(&self, entries: Vec<T::Entry>) {
         let mut table = self.table.write();
         let mut has_changed = false;
@@ -249,8 +257,25 @@ impl<T: Merging> Store<T> {
         let kept = self.write_file(&entries)?;
         small.remove(&kept);
         self.files.lock().insert(kept, entries.len());
+        self.remove_files(small.keys())
+    }
 
-        for name in small.keys() {
+    /// Writes the table anew, if most entries in the files were replaced by later ones. The table has `current`
+    /// entries. Any node may do so at any time. Blocking.
+    pub fn drop_replaced(&self, current: usize) -> Result<()> {
+        let old = self.files.lock().clone();
+        if old.values().sum::<usize>() <= 2 * current + FULL_FILE_ENTRIES {
+            return Ok(());
+        }
+
+        let entries = self.read().sorted();
+        let written = self.write_files(&entries)?;
+        self.files.lock().extend(written.clone());
+        self.remove_files(old.keys().filter(|name| !written.contains_key(*name)))
+    }
+
+    fn remove_files<'a>(&self, names: impl Iterator<Item = &'a String>) -> Result<()> {
+        for name in names {
             match self.fs.unlink_auxiliary(&self.directory.join(name)) {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => self.files.lock().remove(name),

@@ -1,4 +1,4 @@
-//! Quota (RFC 9425). An account has one object for each resource that is limited.
+//! Quota (RFC 9425). An account has one object for each resource that is limited, for itself or for its group.
 
 use account::Snapshot;
 use serde_json::{Value, json};
@@ -26,18 +26,20 @@ const QUERYABLE: Queryable =
     Queryable { conditions: &["name", "scope", "resourceType", "type"], comparators: &["name", "used"] };
 
 fn quotas(snapshot: &Snapshot) -> Vec<Value> {
-    let limits = snapshot.quota.current();
-    let used = limits.used(snapshot);
-    let describe = |resource: &str, used: u64, limit: Option<u64>| {
-        Some(json!({
-            "id": resource, "resourceType": resource, "used": used, "hardLimit": limit?, "scope": "account",
-            "name": "User quota", "types": ["Email"], "warnLimit": null, "softLimit": null, "description": null,
-        }))
-    };
-    describe("octets", used.bytes, limits.bytes)
-        .into_iter()
-        .chain(describe("count", used.messages, limits.messages))
-        .collect()
+    let mut all = Vec::new();
+    for root in snapshot.quota_roots() {
+        let (prefix, scope) = if root.group.is_some() { ("group-", "domain") } else { ("", "account") };
+        let describe = |resource: &str, used: u64, limit: Option<u64>| {
+            Some(json!({
+                "id": format!("{prefix}{resource}"), "resourceType": resource, "used": used, "hardLimit": limit?,
+                "scope": scope, "name": root.name(), "types": ["Email"], "warnLimit": null, "softLimit": null,
+                "description": null,
+            }))
+        };
+        all.extend(describe("octets", root.used.bytes, root.bytes));
+        all.extend(describe("count", root.used.messages, root.messages));
+    }
+    all
 }
 
 /// A digest of the limits, a dash, and a digest of the usage.

@@ -58,6 +58,20 @@ impl Address {
     }
 }
 
+/// The first address in a header's `From` field, or nothing. It is cut to a length that suits a log.
+pub fn author(header: &[u8]) -> String {
+    const FIELD_BYTES_MAX: usize = 4096;
+    const ADDRESS_BYTES_MAX: usize = 320;
+
+    let Some(field) = crate::header::fields_named(header, b"From").next() else { return String::new() };
+    let listed = addresses(&field.unfolded(FIELD_BYTES_MAX), 2);
+    let Some((local, domain)) = listed.iter().find_map(Address::parts) else { return String::new() };
+
+    let mut address = String::from_utf8_lossy(&[local, b"@", domain].concat()).into_owned();
+    address.truncate(address.floor_char_boundary(ADDRESS_BYTES_MAX));
+    address
+}
+
 /// Parses an unfolded field value. Keeps at most `count_max` entries, including group markers, plus the end
 /// marker of a truncated group.
 pub fn addresses(value: &[u8], count_max: usize) -> Vec<Address> {

@@ -39,7 +39,7 @@ mod token;
 pub mod wire;
 pub mod words;
 
-pub use address::{Address, addresses};
+pub use address::{Address, addresses, author};
 pub use envelope::Envelope;
 pub use ids::ids;
 pub use mime::{ContentType, Disposition, Mime, Param, decoded_param};

@@ -29,6 +29,8 @@ pub(crate) struct Checker {
     pub(crate) reads_body: bool,
     /// The line of the first command that sends mail.
     sends_at: Option<u32>,
+    forwards: bool,
+    includes: bool,
     /// The names of the enclosing loops, innermost last.
     pub(crate) loops: Vec<Option<String>>,
 }
@@ -44,6 +46,8 @@ pub(crate) fn program(tree: &[Node], granted: &[&'static str]) -> Result<Program
             block,
             reads_body: checker.reads_body,
             sends_at: checker.sends_at,
+            forwards: checker.forwards,
+            includes: checker.includes,
             regex_bytes: checker.regexes.bytes,
         }),
     }
@@ -188,6 +192,8 @@ impl Checker {
         if matches!(node.name.as_str(), "redirect" | "vacation" | "notify") {
             self.sends_at.get_or_insert(line);
         }
+        self.forwards |= matches!(node.name.as_str(), "redirect" | "notify");
+        self.includes |= node.name == "include";
 
         let statement = match node.name.as_str() {
             "stop" => Statement::Stop,

@@ -82,6 +82,8 @@ struct Program {
     block: program::Block,
     reads_body: bool,
     sends_at: Option<u32>,
+    forwards: bool,
+    includes: bool,
     regex_bytes: usize,
 }
 
@@ -138,6 +140,15 @@ impl Script {
     /// Whether a run needs more than the header.
     pub fn reads_body(&self) -> bool {
         self.0.reads_body
+    }
+
+    /// Whether it can send a message, or a part of it, to an address of its choice.
+    pub fn forwards_mail(&self) -> bool {
+        self.0.forwards
+    }
+
+    pub fn includes_scripts(&self) -> bool {
+        self.0.includes
     }
 
     /// Returns the approximate memory used by the script's compiled regular expressions, in bytes.

@@ -259,6 +259,11 @@ pub fn shares(root: &Path) -> PathBuf {
     root.join(".roost").join("shares")
 }
 
+/// The directory that lists what each account uses.
+pub fn usage(root: &Path) -> PathBuf {
+    root.join(".roost").join("usage")
+}
+
 /// Where release 0.2.0 recorded the users whom no user database can list.
 pub fn recorded_users(root: &Path) -> PathBuf {
     root.join(".roost").join("users")

@@ -295,6 +295,7 @@ impl<'a> Deliverer<'a> {
             known: self.router.current_version(),
             sender,
             message_id,
+            author: group.first().map(|first| first.envelope.author.to_string()).unwrap_or_default(),
         };
 
         let unreachable = |why: String| group.iter().map(|_| Attempt::Unreachable(why.clone())).collect();

@@ -103,7 +103,7 @@ impl Globals {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a demo cluster on loopback with two users and sample mail
+    /// Run a demo cluster on loopback with two domains and sample mail
     Demo(demo::DemoArgs),
     Init(setup::init::InitArgs),
     Invite(commands::invite::InviteArgs),

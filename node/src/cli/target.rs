@@ -128,6 +128,7 @@ impl Command {
                 !matches!(command, Retry(_) | Conflicts(_) | Home(_) | Remove(_))
             }
             Self::Volume(command) => matches!(command, super::commands::volume::VolumeCommand::List),
+            Self::Quota(command) => matches!(command, super::commands::quota::QuotaCommand::Save),
             Self::Backup(command) => command.is_share(),
             Self::Auth(command) => matches!(command, super::commands::auth::AuthCommand::Flush),
             Self::Cluster(command) => {
@@ -151,7 +152,6 @@ impl Command {
             | Self::Deliver(_)
             | Self::Mailbox(_)
             | Self::Acl(_)
-            | Self::Quota(_)
             | Self::Sieve(_)
             | Self::Fetch(_)
             | Self::Search(_)

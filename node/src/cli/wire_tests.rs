@@ -13,11 +13,13 @@ use crate::admin::passwords::{AddPassword, PasswordsForLogin, RevokePassword};
 use crate::admin::quota::{GetQuota, RecalcQuota};
 use crate::admin::rename::RenameAccount;
 use crate::admin::revocation::EndAppSessions;
+use crate::admin::secure::SecureAccount;
 use crate::admin::sessions::{KickUser, ListSessions};
 use crate::admin::sites::{DemoteSite, PauseReplication, RetryReplication, RoleChange};
 use crate::admin::top::ListBusiest;
 use crate::admin::undelete::UndeleteAccount;
 use crate::admin::undo::UndoRemovals;
+use crate::admin::usage::SaveUsage;
 use crate::admin::{AccountOperation, ErrorKind, wire};
 use crate::cli::Cli;
 use crate::server::reconfigure::apply_settings::{CheckSettings, TakeSettings};
@@ -53,6 +55,7 @@ fn account_operations_travel_as_their_commands() {
         }),
         "undo --since=2026-12-01 -- ada",
     );
+    check(for_ada(SecureAccount), "account secure -- ada");
     check(for_ada(GetQuota), "quota get -- ada");
     check(for_ada(RecalcQuota), "quota recalc -- ada");
     check(for_ada(MergeAccount { into: "grace".to_owned() }), "account merge -- ada grace");
@@ -94,6 +97,7 @@ fn site_operations_travel_as_their_commands() {
     check(wire::for_site(&CheckSite), "check --");
     check(wire::for_site(&GetClusterStatus), "cluster status --");
     check(wire::for_site(&ListSessions { pattern: None }), "who --");
+    check(wire::for_site(&SaveUsage), "quota save --");
     check(wire::for_site(&ListBusiest), "top --");
     check(wire::for_site(&KickUser { user: text() }), "kick -- -x");
     check(wire::for_site(&EndAppSessions { user: text(), app_password: 7 }), "kick --app-password=7 -- -x");

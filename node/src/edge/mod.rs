@@ -65,6 +65,8 @@ pub(crate) async fn serve(
     let (acceptor, certificates) =
         tls::acceptor(&options::tls(&config, &name), Arc::clone(&fs), Arc::clone(&keys))
             .map_err(Misconfigured::of)?;
+    certificates.watch_directory();
+
     // Without databases, it only knows the trusted networks and the plaintext policy.
     let auth = Authenticator::new(
         config.auth_options([0; 32]),
@@ -154,7 +156,7 @@ impl Edge {
         handed: &Copies,
         site: &mut FollowedSite,
     ) -> ReloadOutcome {
-        reload_socket::reload_with(config_file, keys, handed, |config, keys| {
+        reload_socket::reload_with(config_file, keys, handed, Some(&self.certificates), |config, keys| {
             *site = self.follow_nodes(config, keys)?;
             Ok(())
         })
@@ -165,6 +167,7 @@ impl Edge {
         EdgeStatus {
             name: self.listeners.host.to_string(),
             sessions: self.listeners.open.load(Ordering::Relaxed),
+            skipped_certificates: self.certificates.skipped().into_keys().collect(),
             certificates: certificates
                 .iter()
                 .map(|(name, validity)| (name.clone(), validity.expiry))

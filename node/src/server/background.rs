@@ -19,6 +19,7 @@ use crate::admin::backup::schedule::BackupSchedule;
 use crate::admin::cluster::clocks::ConfirmClock;
 use crate::admin::cluster::step_aside::StepAsideWhileUnfit;
 use crate::admin::revocation::FollowRevocations;
+use crate::admin::usage::upkeep::{CountGroups, ExchangeUsage};
 use crate::cluster::router::{Router, SignalMovedSessions};
 use crate::context::fitness::vitals::MeasureVitals;
 use crate::context::outages::RecordOutages;
@@ -72,6 +73,8 @@ pub(super) fn start(node: &Arc<NodeContext>, stopping: &watch::Receiver<bool>) {
     jobs.start(ClockStepDetector::from_now());
     jobs.start(RecordTime::new(Arc::clone(&node.fs), config.node.state_dir.clone()));
     jobs.start(FollowRevocations(Arc::clone(node)));
+    jobs.start(ExchangeUsage::new(Arc::clone(node)));
+    jobs.until(stopping.clone()).start(CountGroups::new(Arc::clone(node)));
     jobs.start(SampleHealth::new(Arc::clone(node)));
     jobs.start(RecordOutages::new(Arc::clone(node)));
 

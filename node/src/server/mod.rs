@@ -278,6 +278,7 @@ impl Node {
         let certificates = options::tls(&config, &options::node_name(&config));
         let (acceptor, certificates) =
             tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
+        certificates.watch_directory();
         let tokens = Arc::new(http::access::load_tokens(&config, &keys).map_err(Misconfigured::of)?);
         let startup::EarlyListeners { started, missing_voters, http_addresses, commands } = startup::listen(
             &config,
@@ -494,6 +495,7 @@ fn assemble(
         SiteVolumes::open(&config, Arc::clone(&fs), mounts, options::limits(&config), Arc::clone(&claim))?;
     let fs: Arc<dyn Fs> = Arc::new(GuardedFs { fs, volumes: Arc::clone(&volumes) });
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&volumes))?);
+    directory.usage.resume(&*fs, &config.node.state_dir, volume::kind(&config)?)?;
     let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory, &jobs)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let storage = options::storage::site_storage(&config, &keys, Arc::clone(&claim))?;
@@ -606,7 +608,14 @@ fn listen(
         services: Arc::clone(&running.services),
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
         listeners: ListenerContext { sessions: Arc::clone(&running.services.sessions), ..listeners },
-        jmap: JmapService::start(config, &running.services, push, closing.clone(), &running.jobs)?,
+        jmap: JmapService::start(
+            config,
+            &running.services,
+            push,
+            http::self_service::routes(running),
+            closing.clone(),
+            &running.jobs,
+        )?,
     });
     admin::connect_app_passwords(running);
 

@@ -103,10 +103,11 @@ pub(crate) fn examine(file: &NodeFile, config: &Config) -> PreflightReport {
     }
 
     let certificates = options::tls(config, &options::node_name(config));
-    report.record_error(
-        "tls: ",
-        tls::acceptor(&certificates, Arc::new(DiskFs::new()), Arc::clone(&keys)).map(drop),
-    );
+    let skipped = tls::acceptor(&certificates, Arc::new(DiskFs::new()), Arc::clone(&keys))
+        .map(|(_, all)| all.skipped());
+    let warn = |(name, why)| format!("tls: {name} is skipped: {why}");
+    let checked = skipped.map(|skipped| report.warnings.extend(skipped.into_iter().map(warn)));
+    report.record_error("tls: ", checked);
     if config.cluster.tls.certificate.is_some() {
         report.record_error("cluster.tls: ", peer_listener::tls(config, &fs, &keys).map(drop));
     }

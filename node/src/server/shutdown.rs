@@ -34,6 +34,11 @@ impl Node {
         if closed {
             let marks = Arc::clone(&self.marks);
             let _ = tokio::time::timeout(MARK_WAIT, tokio::task::spawn_blocking(move || marks.write())).await;
+
+            // After a failure, the accounts that have changed last are counted again.
+            let node = Arc::clone(&self.running);
+            let close = move || node.services.directory.usage.close(&*node.fs, &node.config.node.state_dir);
+            let _ = tokio::time::timeout(MARK_WAIT, tokio::task::spawn_blocking(close)).await;
         }
 
         self.running.services.events.stop().await;

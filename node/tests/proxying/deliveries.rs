@@ -187,6 +187,7 @@ fn an_owner_refuses_an_inline_message_that_is_corrupt_or_too_long() {
             known: 0,
             sender: "sender@example.com".into(),
             message_id: String::new(),
+            author: String::new(),
         };
         let router = &world.edge.running().services.router;
         world.edge.block_on(async { relay::deliver(router.channel(2).unwrap(), &envelope, TIMEOUT).await })

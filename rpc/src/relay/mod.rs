@@ -145,6 +145,8 @@ pub struct Envelope {
     pub sender: String,
     /// The `Message-ID` field, for the log.
     pub message_id: String,
+    /// The address in the `From` field, for the record of activity.
+    pub author: String,
 }
 
 /// A message in the front end's spool, or the message itself.
@@ -334,16 +336,18 @@ impl Envelope {
             known: self.known,
             sender: Some(self.sender.clone()),
             message_id: self.message_id.clone(),
+            author: self.author.clone(),
         }
     }
 
     fn from_wire(envelope: wire::Envelope) -> Result<Self, &'static str> {
-        let wire::Envelope { version: _, session, recipients, message, known, sender, message_id } = envelope;
+        let wire::Envelope { version: _, session, recipients, message, known, sender, message_id, author } =
+            envelope;
         if recipients.is_empty() || recipients.len() > RECIPIENTS_MAX || session.len() > SESSION_BYTES_MAX {
             return Err("no recipients, or too many");
         }
         let sender = sender.ok_or("an envelope without a sender")?;
-        if sender.len() > ADDRESS_BYTES_MAX {
+        if sender.len().max(author.len()) > ADDRESS_BYTES_MAX {
             return Err("a sender address that is too long");
         }
         if message_id.len() > TEXT_BYTES_MAX {
@@ -381,7 +385,7 @@ impl Envelope {
 
         let recipients = recipients.into_iter().map(recipient).collect::<Result<_, _>>()?;
         let message = Message::from_wire(message.ok_or("an envelope without a message")?)?;
-        Ok(Self { session, recipients, message, known, sender, message_id })
+        Ok(Self { session, recipients, message, known, sender, message_id, author })
     }
 }
 

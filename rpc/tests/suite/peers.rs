@@ -349,6 +349,7 @@ fn envelope(users: &[&str]) -> Envelope {
         known: 0,
         sender: "bob@example.org".into(),
         message_id: "<1@example.org>".into(),
+        author: "news@example.org".into(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Quota limits of an account, and the usage that counts towards them.
+//! Quota limits of an account and of its group, and the usage that counts towards them.
 //!
 //! Invariants:
 //! - A new limit applies from the next message on, because the owner, its snapshots and their readers share
@@ -32,6 +32,39 @@ pub struct Quota {
     pub mailboxes: BTreeMap<MailboxName, MailboxAllowance>,
     /// The error in a rule for the whole account. No mail is added until it is corrected.
     pub invalid_rule: Option<String>,
+    pub group: Option<GroupQuota>,
+}
+
+/// Limits that all accounts of a group share. A mailbox's allowance applies to them too.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupQuota {
+    pub name: Arc<str>,
+    pub bytes: Option<u64>,
+    pub messages: Option<u64>,
+    pub grace_bytes: u64,
+}
+
+/// One set of limits, with the usage that counts towards it (RFC 9208 §3.2).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuotaRoot {
+    /// `None` for the account's own.
+    pub group: Option<Arc<str>>,
+    pub used: QuotaAmount,
+    pub bytes: Option<u64>,
+    pub messages: Option<u64>,
+    pub grace_bytes: u64,
+}
+
+impl QuotaRoot {
+    /// The usual names in Dovecot configurations, which clients already know.
+    pub fn name(&self) -> &'static str {
+        if self.group.is_some() { "Group quota" } else { "User quota" }
+    }
+}
+
+/// Knows what the other accounts of a group use. It does not block.
+pub trait GroupUsage: std::fmt::Debug + Send + Sync {
+    fn of_others(&self, group: &str) -> QuotaAmount;
 }
 
 /// How the account's limits apply to one mailbox.
@@ -44,7 +77,12 @@ pub enum MailboxAllowance {
 
 impl Quota {
     pub fn is_limited(&self) -> bool {
-        self.bytes.is_some() || self.messages.is_some()
+        self.limits_bytes()
+            || self.messages.or(self.group.as_ref().and_then(|group| group.messages)).is_some()
+    }
+
+    pub(crate) fn limits_bytes(&self) -> bool {
+        self.bytes.or(self.group.as_ref().and_then(|group| group.bytes)).is_some()
     }
 
     /// The account's usage, excluding exempt mailboxes and messages whose bodies are missing.
@@ -80,14 +118,40 @@ impl QuotaAmount {
 
 /// Shared, updatable handle to an account's current quota.
 #[derive(Debug, Default)]
-pub struct QuotaLimits(RwLock<Arc<Quota>>);
+pub struct QuotaLimits {
+    quota: RwLock<Arc<Quota>>,
+    groups: Option<Box<dyn GroupUsage>>,
+}
 
 impl QuotaLimits {
+    pub fn new(groups: Box<dyn GroupUsage>) -> Self {
+        Self { quota: RwLock::default(), groups: Some(groups) }
+    }
+
     pub fn current(&self) -> Arc<Quota> {
-        Arc::clone(&self.0.read())
+        Arc::clone(&self.quota.read())
     }
 
     pub fn set(&self, quota: Quota) {
-        *self.0.write() = Arc::new(quota);
+        *self.quota.write() = Arc::new(quota);
+    }
+
+    /// The account's root, and then its group's, if the account uses this much.
+    pub fn roots(&self, used: QuotaAmount) -> impl Iterator<Item = QuotaRoot> + use<> {
+        let Quota { bytes, messages, grace_bytes, ref group, .. } = *self.current();
+        let own = QuotaRoot { group: None, used, bytes, messages, grace_bytes };
+
+        let shared = group.clone().map(|GroupQuota { name, bytes, messages, grace_bytes }| {
+            let others = self.groups.as_ref().map(|groups| groups.of_others(&name)).unwrap_or_default();
+            QuotaRoot { group: Some(name), used: used.plus(others), bytes, messages, grace_bytes }
+        });
+        std::iter::once(own).chain(shared)
+    }
+}
+
+impl Snapshot {
+    /// See [`QuotaLimits::roots`].
+    pub fn quota_roots(&self) -> impl Iterator<Item = QuotaRoot> + use<> {
+        self.quota.roots(self.quota.current().used(self))
     }
 }

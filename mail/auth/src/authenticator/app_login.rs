@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use super::users::UserResolver;
 use super::{Authenticator, LoginContext, LoginOutcome, UserRecord, admits};
 use crate::app_password::AppPassword;
+use crate::attempts::LoginDetails;
 use crate::mechanism::Mechanism;
 use crate::passdb::{Database, Lookup, PassdbEntry, Secret, Unavailable};
 
@@ -33,6 +34,7 @@ impl Authenticator {
         &self,
         lookup: &Lookup,
         facts: &LoginContext,
+        details: &mut LoginDetails,
     ) -> Result<Option<LoginOutcome>, Unavailable> {
         if !AppPassword::has_form(lookup.password())
             || lookup.login_user.is_some()
@@ -48,9 +50,12 @@ impl Authenticator {
         }
 
         let all = fetch(record.user.clone()).await?;
-        let Some(stored) = all.iter().find(|stored| stored.accepts(lookup.password(), lookup.service)) else {
+        let Some(stored) = all.iter().find(|stored| stored.is(lookup.password())) else { return Ok(None) };
+        details.app_password = Some(stored.label.clone());
+        details.obstacle = stored.obstacle(lookup.service);
+        if details.obstacle.is_some() {
             return Ok(None);
-        };
+        }
 
         let user = record.user.as_str();
         if access != AppAccess::Allowed {
@@ -112,8 +117,10 @@ impl UserResolver {
         probe: &Lookup,
         facts: Option<&LoginContext>,
     ) -> Result<Option<(PassdbEntry, AppAccess)>, Unavailable> {
-        let is_admitted =
-            |entry: &PassdbEntry| facts.map_or(entry.refusal.is_none(), |facts| admits(entry, facts));
+        // The check of the main password follows a refusal, and notes its reason.
+        let is_admitted = |entry: &PassdbEntry| {
+            facts.map_or(entry.refusal.is_none(), |facts| admits(entry, facts, &mut LoginDetails::default()))
+        };
         let mut access = AppAccess::Allowed;
         let mut failure = None;
         for passdb in self.passdbs.iter().filter(|passdb| passdb.handles(probe.mechanism)) {

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use super::kerberos::{KerberosExchange, KerberosProgress};
 use super::login::LoginNames;
 use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits};
+use crate::attempts::LoginDetails;
 use crate::mechanism::{Mechanism, SaslMachine, SaslStep};
 use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable};
 use crate::scheme::{Scheme, ScramDigest, ScramKeys, StoredPassword};
@@ -23,6 +24,7 @@ pub struct SaslExchange {
     /// The login and its entry. Set only if the entry has SCRAM keys and may log in from this address.
     entry: Option<(Lookup, PassdbEntry)>,
     kerberos: Option<KerberosExchange>,
+    details: LoginDetails,
 }
 
 impl SaslExchange {
@@ -63,6 +65,7 @@ impl Authenticator {
                 user: String::new(),
                 entry: None,
                 kerberos: None,
+                details: LoginDetails::default(),
             };
             if forbidden {
                 let checked = self.conclude(LoginOutcome::PlaintextForbidden, "", &facts, now);
@@ -164,7 +167,7 @@ impl Authenticator {
             }
             Ok(KerberosProgress::Proved(proof)) => {
                 exchange.user.clone_from(&proof.principals.client);
-                self.admit_principal(&proof, &exchange.facts).await
+                self.admit_principal(&proof, &exchange.facts, &mut exchange.details).await
             }
             Ok(KerberosProgress::Refused(why)) => {
                 tracing::info!(?why, remote = %exchange.facts.remote, "a Kerberos ticket was refused");
@@ -179,8 +182,9 @@ impl Authenticator {
     }
 
     fn finish(&self, exchange: &SaslExchange, outcome: LoginOutcome, now: Instant) -> SaslProgress {
-        SaslProgress::Finished(self.conclude(
+        SaslProgress::Finished(self.conclude_with(
             outcome,
+            &exchange.details,
             self.split_names(&exchange.user).user,
             &exchange.facts,
             now,
@@ -214,7 +218,7 @@ impl Authenticator {
             }
             None => None,
         };
-        let entry = entry.filter(|found| admits(found, &exchange.facts));
+        let entry = entry.filter(|found| admits(found, &exchange.facts, &mut exchange.details));
 
         let stored = match entry.as_ref().map(|found| &found.password) {
             Some(Secret::Stored(stored)) => Some(stored.clone()),

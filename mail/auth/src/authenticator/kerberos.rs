@@ -12,6 +12,7 @@ use pam::kerberos::{ContextStep, Principals, Protection, SecurityContext};
 
 use super::login::LoginNames;
 use super::{Authenticator, LoginContext, LoginOutcome, admits};
+use crate::attempts::LoginDetails;
 use crate::mechanism::Mechanism;
 use crate::passdb::{NO_PASSWORD, PassdbEntry, Secret, Unavailable};
 
@@ -67,6 +68,7 @@ impl Authenticator {
         &self,
         proof: &KerberosProof,
         facts: &LoginContext,
+        details: &mut LoginDetails,
     ) -> Result<LoginOutcome, Unavailable> {
         let realms = self.kerberos.as_ref().map_or(&[][..], |options| &options.realms);
         let user = match proof.login_name(realms) {
@@ -88,7 +90,7 @@ impl Authenticator {
         }
         let mut entry = found.unwrap_or_else(|| PassdbEntry::new(lookup.user.clone(), Secret::Never));
         entry.refusal.take_if(|refusal| refusal == NO_PASSWORD);
-        if !admits(&entry, facts) {
+        if !admits(&entry, facts, details) {
             return Ok(LoginOutcome::BadCredentials);
         }
         self.authorize(&lookup, entry, Some(facts)).await

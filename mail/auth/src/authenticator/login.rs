@@ -11,6 +11,7 @@ use model::user::UserName;
 
 use super::users::PassdbCursor;
 use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits, record};
+use crate::attempts::LoginDetails;
 use crate::mechanism::{Mechanism, Password};
 use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable, refusal};
 
@@ -88,13 +89,14 @@ impl Authenticator {
             return self.conclude(LoginOutcome::PlaintextForbidden, names.user, facts, now);
         }
 
+        let mut details = LoginDetails::default();
         let outcome = self
-            .check(names, mechanism, password, facts)
+            .check(names, mechanism, password, facts, &mut details)
             .await
             .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why));
         let outcome = self.apply_hook(outcome, facts).await;
         names.audit(&outcome, facts);
-        self.conclude(outcome, names.user, facts, now)
+        self.conclude_with(outcome, &details, names.user, facts, now)
     }
 
     /// Why a login failed. For the operator: a client must not learn it.
@@ -148,19 +150,22 @@ impl Authenticator {
         mechanism: Mechanism,
         password: &Password,
         facts: &LoginContext,
+        details: &mut LoginDetails,
     ) -> Result<LoginOutcome, Unavailable> {
         let Some(mut lookup) = self.login_lookup(names, Some(password), facts) else {
             return self.verify(None, password.clone()).await.map(|_| LoginOutcome::BadCredentials);
         };
         lookup.mechanism = mechanism;
-        if let Some(outcome) = self.check_app_password(&lookup, facts).await? {
+        if let Some(outcome) = self.check_app_password(&lookup, facts, details).await? {
             return Ok(outcome);
         }
 
-        let outcome = self.check_password(&lookup, password, facts).await;
+        let before = details.clone();
+        let outcome = self.check_password(&lookup, password, facts, details).await;
         // The password may have changed since it was cached.
         if !matches!(outcome, Ok(LoginOutcome::Ok(_))) && self.refresh(&lookup).await? {
-            return self.check_password(&lookup, password, facts).await;
+            *details = before;
+            return self.check_password(&lookup, password, facts, details).await;
         }
         outcome
     }
@@ -170,6 +175,7 @@ impl Authenticator {
         lookup: &Lookup,
         password: &Password,
         facts: &LoginContext,
+        details: &mut LoginDetails,
     ) -> Result<LoginOutcome, Unavailable> {
         let mut next = Some(PassdbCursor::default());
         let mut failure = Ok(LoginOutcome::BadCredentials);
@@ -179,7 +185,7 @@ impl Authenticator {
             let (found, after) = self.resolve(move |users| Ok(users.credentials(&query, start))).await?;
             next = after;
 
-            match found.map(|entry| entry.filter(|entry| admits(entry, facts))) {
+            match found.map(|entry| entry.filter(|entry| admits(entry, facts, details))) {
                 // The wrong password has already cost a hash, as an unknown user does.
                 Ok(None) if !is_first => {}
                 Ok(entry) => {

@@ -38,6 +38,7 @@ use thread_safe::ThreadSafe;
 use tokio::sync::Semaphore;
 
 use crate::app_password::{AppPasswordId, FetchPasswords};
+use crate::attempts::LoginDetails;
 use crate::mechanism::Mechanism;
 use crate::passdb::{
     AccountStorage, DatabaseRules, ExternalOptions, ListedUser, Lookup, Network, PassdbEntry,
@@ -203,6 +204,13 @@ pub struct UserRecord {
     pub extra: BTreeMap<String, String>,
     /// Set if the record is the result of a login with an app password.
     pub app_password: Option<AppPasswordId>,
+}
+
+impl UserRecord {
+    /// An extra field, with or without the prefix `userdb_`.
+    pub fn field(&self, name: &str) -> Option<&str> {
+        self.extra.get(&format!("userdb_{name}")).or_else(|| self.extra.get(name)).map(String::as_str)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -560,6 +568,17 @@ impl Authenticator {
         facts: &LoginContext,
         now: Instant,
     ) -> LoginVerdict {
+        self.conclude_with(outcome, &LoginDetails::default(), user, facts, now)
+    }
+
+    fn conclude_with(
+        &self,
+        outcome: LoginOutcome,
+        details: &LoginDetails,
+        user: &str,
+        facts: &LoginContext,
+        now: Instant,
+    ) -> LoginVerdict {
         let name = self.name(user);
         let remote = facts.remote;
         let is_trusted = self.is_trusted(facts.remote);
@@ -582,7 +601,7 @@ impl Authenticator {
 
         count.fetch_add(1, Ordering::Relaxed);
         log(&outcome, user, facts);
-        crate::attempts::report_outcome(user, facts, &outcome);
+        crate::attempts::report_outcome(user, facts, &outcome, details);
         LoginVerdict { user: user.to_owned(), outcome, delay }
     }
 
@@ -597,15 +616,15 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
         .map_err(|error| Unavailable(format!("login check did not complete: {error}")))
 }
 
-/// Whether the user's entry allows a login from this address. If not, the reason is logged.
-fn admits(entry: &PassdbEntry, facts: &LoginContext) -> bool {
+/// Whether the user's entry allows a login from this address. If not, the reason is logged and noted.
+fn admits(entry: &PassdbEntry, facts: &LoginContext, details: &mut LoginDetails) -> bool {
     let LoginContext { remote, peer, .. } = *facts;
     let elsewhere =
         (!entry.allows_address(remote, peer)).then_some("the address is not in the user's allowed networks");
     let reason = entry.refusal.as_deref().or(elsewhere);
     if let Some(reason) = reason {
         tracing::info!(user = entry.user.as_str(), %remote, reason, "the user may not log in");
-        crate::attempts::report_refusal(entry.user.as_str(), facts, reason);
+        details.obstacle = Some(reason.to_owned());
     }
     reason.is_none()
 }

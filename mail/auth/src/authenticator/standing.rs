@@ -6,6 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::login::LoginNames;
 use super::{AppAccess, Authenticator, LoginContext, LoginOutcome, UserRecord};
+use crate::attempts::LoginDetails;
 use crate::mechanism::{Mechanism, Password};
 use crate::passdb::{Lookup, NO_PASSWORD, PassdbEntry, Secret, Unavailable};
 
@@ -123,6 +124,7 @@ impl Authenticator {
         proof: &Proof,
         facts: &LoginContext,
     ) -> Result<LoginOutcome, Unavailable> {
+        let details = &mut LoginDetails::default();
         Ok(match proof {
             Proof::Password { user, .. } if record.app_password.is_some() => {
                 let Some(lookup) = self.login_lookup(self.split_names(user), None, facts) else {
@@ -134,11 +136,12 @@ impl Authenticator {
                 LoginOutcome::Ok(record)
             }
             Proof::Password { user, password } => {
-                self.check(self.split_names(user), Mechanism::Plain, password, facts).await?
+                self.check(self.split_names(user), Mechanism::Plain, password, facts, details).await?
             }
             Proof::Token { mechanism, token } => {
                 let Some(user) = self.token_user(token).await? else { return Ok(LoginOutcome::Disabled) };
-                self.check(LoginNames { user: &user, acting_as: None }, *mechanism, token, facts).await?
+                self.check(LoginNames { user: &user, acting_as: None }, *mechanism, token, facts, details)
+                    .await?
             }
         })
     }

@@ -20,7 +20,10 @@ const ENFORCED: [&str; 6] =
 const RESTRICTING: [&str; 8] =
     ["allow_", "deny", "disable", "nologin", "noauth", "fail", "delay_until", "proxy"];
 /// The other known fields. These may also have the prefix `userdb_`.
-const OTHERS: [&str; 19] = [
+const OTHERS: [&str; 22] = [
+    "admin_of",
+    "quota_group",
+    "quota_group_rule",
     "sieve",
     "mail_driver",
     "quota_storage_size",
@@ -172,6 +175,12 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
     };
     entry.allow_nets = networks("allow_nets")?;
     entry.allow_real_nets = networks("allow_real_nets")?;
+
+    for key in ["quota_group", "userdb_quota_group"] {
+        if let Some(group) = entry.extra.get_mut(key).filter(|group| group.contains('%')) {
+            *group = expand(group, target.as_str())?;
+        }
+    }
 
     entry.home = home;
     entry.returned = returned;

@@ -33,6 +33,8 @@ pub struct Envelope {
     pub original_recipient: Option<Arc<str>>,
     /// The value of the `Message-ID` field, for the log; empty if there is none.
     pub message_id: Arc<str>,
+    /// The address in the `From` field, for the record of activity; empty if there is none.
+    pub author: Arc<str>,
     /// If true, the detail in `recipient` names no mailbox.
     pub ignores_detail: bool,
 }

@@ -24,6 +24,7 @@ pub(super) struct Delivering {
     /// The envelope sender, or empty if there is none.
     sender: Arc<str>,
     message_id: Arc<str>,
+    author: Arc<str>,
     recipients: Vec<(Recipient, RecipientId)>,
     requested: usize,
     replies: Vec<Option<Reply>>,
@@ -68,6 +69,7 @@ impl Lmtp {
             queue_id: message::received::queue_id(&transaction.header),
             sender: sender.into(),
             message_id: String::from_utf8_lossy(&message_id).into(),
+            author: message::author(&transaction.header).into(),
             recipients: transaction.recipients,
             requested: 0,
             replies: vec![None; count],
@@ -139,6 +141,7 @@ impl Delivering {
             recipient: address.into(),
             original_recipient: original.as_ref().map(|address| address.to_string().into()),
             message_id: Arc::clone(&self.message_id),
+            author: Arc::clone(&self.author),
         };
         Some(BackendRequest::Delivery(DeliveryRequest::Deliver { recipient: *recipient, append, envelope }))
     }

@@ -324,6 +324,7 @@ impl Account {
         if let Some(mut owner) = owner {
             owner.close(now());
             self.count_heals(&mut owner);
+            self.count_usage(&owner.snapshot());
             self.note_last_version(&owner);
         }
         self.mark_closed();

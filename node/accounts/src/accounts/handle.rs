@@ -12,7 +12,7 @@ use replication::host::Replica;
 use tokio::sync::watch;
 
 use super::Account;
-use crate::accounts::observers::removals::PendingRemoval;
+use crate::accounts::observers::recorded_changes::PendingChange;
 
 impl Account {
     pub fn replica(self: &Arc<Self>) -> Arc<dyn Replica> {
@@ -39,10 +39,10 @@ impl AccountHandle for Account {
     }
 
     async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
-        let removal = PendingRemoval::of(self, &request);
+        let pending = PendingChange::of(self, &request);
         let response = Self::request(self, request).await;
-        if let Some(removal) = removal {
-            removal.by("command", None, None).record(&response);
+        if let Some(pending) = pending {
+            pending.by("command", None, None).record(&response);
         }
         response
     }

@@ -268,7 +268,7 @@ impl Account {
             snapshot: watch::Sender::new(None),
             locks: AccountLocks::default(),
             activity: Arc::default(),
-            quota: AccountQuota::default(),
+            quota: AccountQuota::new(Arc::clone(&registry.shared.directory.usage), id.account),
             virtuals: virtuals::AccountVirtuals::new(&registry.shared.virtuals),
             text: Default::default(),
             hold: ListedHold::default(),
@@ -600,6 +600,7 @@ impl Account {
         if is_new && let Some(this) = self.this.upgrade() {
             this.offer_to_peers(owner.snapshot().lsn, lane);
             self.report_usage();
+            self.count_usage(&owner.snapshot());
             self.hold.update(self.files(), owner);
             self.index_shares(&owner.snapshot());
         }

@@ -42,6 +42,10 @@ impl AllowedPaths {
             Self { readable: SYSTEM.map(Into::into).into(), writable: config.node.sandbox_paths.clone() };
         let files = config.named_files().into_iter().map(|file| file.path.as_path());
         paths.readable.extend(files.chain([config_file, "/etc/resolv.conf".as_ref()]).flat_map(around));
+        // certbot's files are links into a directory beside it.
+        let certificates =
+            config.tls.directory.iter().flat_map(|live| [live.clone(), live.with_file_name("archive")]);
+        paths.readable.extend(certificates.filter(|directory| directory.is_dir()));
         let databases = config.auth.passdb.iter().chain(&*config.auth.userdb);
         paths.readable.extend(databases.filter_map(|entry| Some(entry.passwd_files()?.directory())));
         paths.readable.extend(

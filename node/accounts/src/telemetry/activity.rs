@@ -1,10 +1,11 @@
-//! The record of what recently happened to users on this node: logins, deliveries, submissions, moves and expunges.
+//! The record of what recently happened to users on this node: logins, deliveries, submissions, moves, expunges and
+//! changes to scripts.
 //!
 //! Records are JSON lines in the state directory. A series has two files; when the newer one is full, it replaces the
 //! older one. Logins have a series of their own, so that password guessing cannot push the deliveries out.
 //!
 //! Invariants:
-//! - Of a message, only its sender and its Message-ID are recorded.
+//! - Of a message, only its sender, the address in `From` and its Message-ID are recorded.
 //! - Recording never waits for the disk. A crash loses the last second.
 
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use auth::attempts::LoginAttempt;
-use nfs_compat::{DiskFs, Fs};
+use nfs_compat::{DiskFs, Fs, IfPresent as _};
 use parking_lot::{Condvar, Mutex};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,7 @@ pub enum ActivityKind {
     MailboxDeleted,
     Submission,
     SubmissionRefused,
+    ScriptChanged,
 }
 
 /// One thing that happened to a user.
@@ -74,9 +76,15 @@ pub struct Activity {
     /// The envelope sender
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
+    /// The address in the From field
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_id: Option<String>,
-    /// What Sieve did
+    /// The label of the app password that a login used
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub app_password: Option<String>,
+    /// What Sieve did with a message, or what was done to a script
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sieve: Option<String>,
     /// The reason for a refusal
@@ -126,12 +134,13 @@ fn key_of(user: &str) -> String {
     user.chars().take(TEXT_CHARACTERS_MAX).flat_map(char::to_lowercase).collect()
 }
 
-pub fn record_login(LoginAttempt { user, facts, refusal }: LoginAttempt<'_>) {
+pub fn record_login(LoginAttempt { user, facts, refusal, app_password }: LoginAttempt<'_>) {
     let kind = if refusal.is_some() { ActivityKind::LoginRefused } else { ActivityKind::Login };
     let activity = Activity {
         service: Some(facts.service.to_owned()),
         remote: Some(facts.remote.to_string()),
         why: refusal.map(str::to_owned),
+        app_password: app_password.map(str::to_owned),
         ..Activity::new(kind, user)
     };
     activity.record();
@@ -169,9 +178,22 @@ pub fn flush() {
     }
 }
 
-/// All records under any of these names, the oldest of each series first. Blocking.
-pub fn of_names(names: &[String]) -> nfs_compat::Result<Vec<Activity>> {
-    RECORDER.get().map_or(Ok(Vec::new()), |recorder| recorder.find(names))
+/// Which records to find.
+pub struct Search<'a> {
+    /// `None` stands for all.
+    pub names: Option<&'a [String]>,
+    /// Text in lower case that each wanted record has. It only spares the decoding of the others.
+    pub text: Option<&'a str>,
+    pub is_wanted: &'a dyn Fn(&Activity) -> bool,
+    /// For each series.
+    pub limit: usize,
+}
+
+impl Search<'_> {
+    /// The newest records that are wanted, the oldest of each series first. Blocking.
+    pub fn run(&self) -> nfs_compat::Result<Vec<Activity>> {
+        RECORDER.get().map_or(Ok(Vec::new()), |recorder| recorder.find(self))
+    }
 }
 
 struct Recorder {
@@ -228,24 +250,38 @@ impl Recorder {
         fs.create(&newer)?.write_at(&lines[excess..], 0)
     }
 
-    fn find(&self, names: &[String]) -> nfs_compat::Result<Vec<Activity>> {
+    fn find(&self, search: &Search<'_>) -> nfs_compat::Result<Vec<Activity>> {
         self.flush();
-        let starts: Vec<String> =
-            names.iter().map(|name| format!("{{\"user\":{},", serde_json::json!(key_of(name)))).collect();
+        let start = |name: &String| format!("{{\"user\":{},", serde_json::json!(key_of(name)));
+        let starts: Option<Vec<String>> = search.names.map(|names| names.iter().map(start).collect());
+        // JSON writes some characters in another way.
+        let text = search.text.filter(|text| !text.contains(|letter| matches!(letter, '"' | '\\' | ..' ')));
+        let may_be_wanted = |line: &&str| {
+            starts.as_ref().is_none_or(|starts| starts.iter().any(|start| line.starts_with(start)))
+                && text.is_none_or(|text| line.to_lowercase().contains(text))
+        };
 
-        let _files = self.files.lock();
         let mut found = Vec::new();
-        for path in SERIES.into_iter().flat_map(|series| self.paths(series)) {
-            let bytes = match DiskFs::new().read(&path, u64::from(u32::MAX)) {
-                Err(error) if error.is_not_found() => continue,
-                bytes => bytes?,
-            };
-            let text = String::from_utf8_lossy(&bytes);
-            let theirs = text.lines().filter(|line| starts.iter().any(|start| line.starts_with(start)));
+        for series in SERIES {
+            let bytes = self.read(series)?;
+            let lines = String::from_utf8_lossy(&bytes);
             // A crash can leave part of a line.
-            found.extend(theirs.filter_map(|line| serde_json::from_str::<Activity>(line).ok()));
+            let records =
+                lines.lines().rev().filter(may_be_wanted).filter_map(|line| serde_json::from_str(line).ok());
+            found.extend(records.filter(search.is_wanted).take(search.limit));
         }
+        found.reverse();
         Ok(found)
+    }
+
+    fn read(&self, series: &str) -> nfs_compat::Result<Vec<u8>> {
+        let _files = self.files.lock();
+        let mut bytes = Vec::new();
+        for path in self.paths(series) {
+            bytes.extend(DiskFs::new().read(&path, u64::from(u32::MAX)).if_present()?.unwrap_or_default());
+            bytes.push(b'\n');
+        }
+        Ok(bytes)
     }
 }
 
@@ -267,10 +303,16 @@ mod tests {
         add(ActivityKind::Delivery, 0);
         (1..=500).for_each(|unix_ms| add(ActivityKind::LoginRefused, unix_ms));
 
-        let found = recorder.find(&["ADA".to_owned()]).unwrap();
+        let find = |name: &str| {
+            let names = [name.to_owned()];
+            recorder
+                .find(&Search { names: Some(&names), text: None, is_wanted: &|_| true, limit: 1000 })
+                .unwrap()
+        };
+        let found = find("ADA");
         let (logins, mail): (Vec<_>, Vec<_>) = found.iter().partition(|activity| activity.is_login());
         assert!((15..=34).contains(&logins.len()), "{}", logins.len());
         assert_eq!((logins.last().unwrap().unix_ms, mail.len()), (500, 1));
-        assert!(recorder.find(&["ad".to_owned()]).unwrap().is_empty());
+        assert!(find("ad").is_empty());
     }
 }

@@ -16,6 +16,7 @@ use super::users::TargetUser;
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::accounts::homes::places::Place;
 use crate::context::NodeContext;
+use crate::context::reach::Reach;
 use crate::volume::io_pool::{IoClass, Whose};
 
 /// Few enough to leave the user database's connections to logins.
@@ -61,13 +62,21 @@ impl SiteOperation for ListAccounts {
     const OPERANDS: &[&str] = &["user"];
 
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
-        let AccountList { entries, failure } = self.list(context).await?;
-        failure.map_or(Ok(entries), Err)
+        self.within(context, &Reach::Site).await
     }
 }
 
 impl ListAccounts {
-    pub async fn list(&self, context: &AdminContext) -> Result<AccountList, AdminError> {
+    pub async fn within(
+        &self,
+        context: &AdminContext,
+        reach: &Reach,
+    ) -> Result<Vec<AccountEntry>, AdminError> {
+        let AccountList { entries, failure } = self.list(context, reach).await?;
+        failure.map_or(Ok(entries), Err)
+    }
+
+    pub async fn list(&self, context: &AdminContext, reach: &Reach) -> Result<AccountList, AdminError> {
         let mut after = self.after.clone().unwrap_or_default();
         let limit = self.limit.unwrap_or(usize::MAX);
         if let Some(user) = &self.user {
@@ -85,7 +94,11 @@ impl ListAccounts {
         let mut shown = HashSet::new();
         let mut failure = None;
         while entries.len() < limit {
-            let listing = context.listing(&after, self.limit).await;
+            let listing = if reach.is_site() {
+                context.listing(&after, self.limit).await
+            } else {
+                context.listing_within(reach, &after, limit, |_| true).await?
+            };
             failure = failure.or(listing.failure);
 
             let lookups =

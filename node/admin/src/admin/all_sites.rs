@@ -112,7 +112,7 @@ impl Question {
         let directory = &context.running.services.directory;
         let is_shared = |user: &str| directory.names_of_user(user).is_selected_by(&peer.users);
 
-        if let Self::Activity(ListActivity { user, .. }) | Self::Kick(KickUser { user }) = self {
+        if let Self::Activity(ListActivity { user: Some(user), .. }) | Self::Kick(KickUser { user }) = self {
             // An alias can lead to another domain.
             let found = context.find_user(user).await;
             if !is_shared(found.as_ref().map_or(user, |record| record.user.as_str())) {
@@ -128,6 +128,9 @@ impl Question {
             answer => answer?,
         };
         answer.sessions.retain(|session| is_shared(session.user.as_deref().unwrap_or_default()));
+        if let Self::Activity(ListActivity { user: None, .. }) = self {
+            answer.activity.retain(|activity| is_shared(&activity.user));
+        }
         Ok(Answer { warnings: context.warnings(), ..answer })
     }
 

@@ -90,7 +90,7 @@ pub fn mailbox_rows(names: MailboxNaming, request: &ListMailboxes, listed: &[Str
 }
 
 pub fn quota_rows(root: &str, usage: QuotaUsage) -> Rows {
-    let row = |kind: &str, resource: ResourceUsage, unit: u64| {
+    let row = |root: &str, kind: &str, resource: ResourceUsage, unit: u64| {
         let used = resource.used.div_ceil(unit);
         let limit = resource.limit.map(|limit| limit.div_ceil(unit));
         let percent = limit.map_or(0, |limit| used * 100 / limit.max(1));
@@ -102,7 +102,11 @@ pub fn quota_rows(root: &str, usage: QuotaUsage) -> Rows {
             percent.to_string(),
         ]
     };
-    vec![row("STORAGE", usage.storage, 1024), row("MESSAGE", usage.messages, 1)]
+    let rows =
+        |root, storage, messages| [row(root, "STORAGE", storage, 1024), row(root, "MESSAGE", messages, 1)];
+
+    let shared = usage.group.into_iter().flat_map(|group| rows("Group quota", group.storage, group.messages));
+    rows(root, usage.storage, usage.messages).into_iter().chain(shared).collect()
 }
 
 pub fn acl_rows(entries: Vec<AclEntry>) -> Rows {

@@ -7,7 +7,8 @@ use catalog::Entry;
 use model::AccountId;
 use model::user::account_id;
 
-use super::{AdminContext, AdminError};
+use super::{AdminContext, AdminError, ErrorKind};
+use crate::context::reach::Reach;
 
 pub struct Listing {
     /// Sorted. Several can lead to one account.
@@ -44,6 +45,47 @@ impl AdminContext {
         users.dedup();
         users.truncate(limit);
         Listing { users, failure }
+    }
+
+    /// The first `limit` names after `after` that are wanted, and that lead to accounts within `reach`.
+    pub async fn listing_within(
+        &self,
+        reach: &Reach,
+        after: &str,
+        limit: usize,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Listing, AdminError> {
+        let Listing { users: all, failure } = match reach.only_user() {
+            Some(own) => {
+                let listed = ListedUser { user: own.user.clone(), account: own.account.clone() };
+                Listing { users: vec![listed], failure: None }
+            }
+            None => self.listing(after, None).await,
+        };
+
+        let mut users = Vec::new();
+        for listed in all {
+            tokio::task::coop::consume_budget().await;
+            let name = listed.user.as_str();
+            if users.len() == limit {
+                break;
+            }
+            if name > after && is_wanted(name) && self.is_within(reach, name).await? {
+                users.push(listed);
+            }
+        }
+        Ok(Listing { users, failure })
+    }
+
+    /// Whether a list for `reach` may show the name.
+    pub async fn is_within(&self, reach: &Reach, name: &str) -> Result<bool, AdminError> {
+        if reach.is_site() || !reach.has_name(name) {
+            return Ok(reach.is_site());
+        }
+        match self.find_within(reach, name).await {
+            Err(error) if error.kind == ErrorKind::NoUser => Ok(false),
+            found => found.map(|_| true),
+        }
     }
 
     /// What an item of a listing stands for now. `None` if it has neither a user nor an account any more.

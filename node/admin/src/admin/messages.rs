@@ -1,6 +1,6 @@
 //! Saves, moves and expunges messages, and reclaims their space.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ pub struct ExpungeMessages {
     /// The words of a [`ParsedQuery`].
     pub query: Vec<String>,
     pub duplicates: Option<DuplicateKey>,
+    pub dry_run: bool,
 }
 
 /// What makes a message the duplicate of another.
@@ -44,7 +45,11 @@ pub enum DuplicateKey {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct MessagesExpunged {
+    /// With a dry run, the number that would be.
     pub expunged: usize,
+    /// Set only for a dry run: the matches in each mailbox that has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dry_run: Option<BTreeMap<String, usize>>,
 }
 
 impl DuplicateKey {
@@ -99,18 +104,26 @@ impl AccountOperation for ExpungeMessages {
         let one = context.open(&user.record).await?;
 
         let mut expunged = 0;
+        let mut dry_run = self.dry_run.then(BTreeMap::new);
         for mut found in search_account(&one, &query).await? {
             if let Some(key) = self.duplicates {
                 let reader = one.reader()?;
                 let select = move || key.duplicates_in(found, &reader);
                 found = context.running.services.threads.run(Whose::Node, IoClass::Command, select).await??;
             }
+            if let Some(by_mailbox) = &mut dry_run {
+                let count = found.messages.len();
+                by_mailbox.extend((count > 0).then(|| (found.name.to_string(), count)));
+                expunged += count;
+                continue;
+            }
+
             for uids in found.uids().chunks(CHANGE_BATCH) {
                 let which = Expunge::ByOperator(uids.to_vec());
                 expunged += one.account.expunge((&*found.view).into(), which).await?.len();
             }
         }
-        Ok(MessagesExpunged { expunged })
+        Ok(MessagesExpunged { expunged, dry_run })
     }
 }
 

@@ -33,6 +33,11 @@ pub struct Moment {
 pub struct InvalidMoment;
 
 impl Moment {
+    pub fn at_us(unix_us: u64) -> Self {
+        let start = DateTime::from_timestamp_millis((unix_us / 1000).cast_signed()).unwrap_or_default();
+        Self { start, precision: Precision::Millisecond }
+    }
+
     /// The first UNIX millisecond, for `--since`.
     pub(crate) fn start_ms(self) -> u64 {
         self.start.timestamp_millis().unsigned_abs()

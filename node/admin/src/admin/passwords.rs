@@ -1,6 +1,7 @@
 //! A user's app passwords, which are stored in the account.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use account::Change;
 use account::api::metadata::Annotation;
@@ -18,6 +19,7 @@ use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind, SiteOperation as _};
 use crate::time;
 
+const PEER_WAIT: Duration = Duration::from_secs(5);
 const PASSWORDS_MAX: usize = 100;
 const LABEL_BYTES_MAX: usize = 128;
 
@@ -87,6 +89,9 @@ pub struct RevokePassword {
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct PasswordRevoked {
     pub revoked: String,
+    /// The sites that accept the password until they get this change
+    #[serde(default)]
+    pub pending_sites: Vec<String>,
 }
 
 #[async_trait]
@@ -105,8 +110,24 @@ impl AccountOperation for RevokePassword {
         // The commit has the same effect a moment later, which would be after this reply.
         let end = EndAppSessions { user: user.name.clone(), app_password: password.id() };
         end.run(&AdminContext::in_process(Arc::clone(&context.running))).await?;
-        Ok(PasswordRevoked { revoked: self.label.clone() })
+        Ok(PasswordRevoked {
+            revoked: self.label.clone(),
+            pending_sites: pending_sites(context, &one).await?,
+        })
     }
+}
+
+/// Exchanges the account's changes with the peer sites, and returns those that have not confirmed them.
+pub(super) async fn pending_sites(
+    context: &AdminContext,
+    one: &OpenAccount,
+) -> Result<Vec<String>, AdminError> {
+    if !one.account.is_replicated() {
+        return Ok(Vec::new());
+    }
+    let replica = one.account.replica();
+    let version = replica.sync_status().await?.version;
+    Ok(context.running.replicator.unconfirmed_sites(&replica, &version, time::now() + PEER_WAIT).await)
 }
 
 #[derive(Serialize)]
@@ -138,7 +159,7 @@ impl AccountOperation for ListPasswords {
     }
 }
 
-/// Gets the unexpired passwords with their hashes, for a node that checks a login.
+/// Gets the passwords with their hashes, for a node that checks a login.
 #[derive(Serialize)]
 pub struct PasswordsForLogin;
 
@@ -151,14 +172,12 @@ impl AccountOperation for PasswordsForLogin {
         let one = context.open(&user.record).await?;
         one.account.check_not_restoring().await.map_err(AdminError::try_again)?;
 
-        let mut all = stored(&one)?;
         let now = time::unix_s();
-        all.retain(|password| !password.is_expired(now));
-        Ok(all)
+        Ok(stored(&one)?.into_iter().map(|password| password.as_of(now)).collect())
     }
 }
 
-fn stored(one: &OpenAccount) -> Result<Vec<AppPassword>, AdminError> {
+pub(super) fn stored(one: &OpenAccount) -> Result<Vec<AppPassword>, AdminError> {
     let snapshot = one.snapshot()?;
     Ok(snapshot
         .metadata
@@ -196,7 +215,7 @@ async fn check_usable(
     Err(failure)
 }
 
-async fn store(one: &OpenAccount, label: &str, value: Option<Vec<u8>>) -> Result<(), AdminError> {
+pub(super) async fn store(one: &OpenAccount, label: &str, value: Option<Vec<u8>>) -> Result<(), AdminError> {
     let action = if value.is_some() { "added" } else { "revoked" };
     let changes = vec![Annotation::Value { key: MetadataKey::of_app_password(label), value }];
     one.account.change(Change::Annotate { mailbox: None, changes }).await?;

@@ -1,7 +1,7 @@
 //! An account's usage and limits.
 
 use account::handle::AccountHandle;
-use account::snapshot::quota::QuotaAmount;
+use account::snapshot::quota::{QuotaAmount, QuotaRoot};
 use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,18 @@ use super::{AccountOperation, AdminContext, AdminError};
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct QuotaUsage {
+    /// In bytes.
+    pub storage: ResourceUsage,
+    pub messages: ResourceUsage,
+    /// Set if the account is in a quota group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupUsage>,
+}
+
+/// What all accounts of a group use together.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GroupUsage {
+    pub name: String,
     /// In bytes.
     pub storage: ResourceUsage,
     pub messages: ResourceUsage,
@@ -61,14 +73,32 @@ impl QuotaUsage {
         let snapshot = one.snapshot()?;
         let quota = snapshot.quota.current();
         let used = quota.used(&snapshot);
+        let group = snapshot.quota.roots(used).find_map(|root| {
+            Some(GroupUsage {
+                name: root.group?.to_string(),
+                storage: ResourceUsage::new(root.used.bytes, root.bytes),
+                messages: ResourceUsage::new(root.used.messages, root.messages),
+            })
+        });
         Ok(Self {
             storage: ResourceUsage::new(used.bytes, quota.bytes),
             messages: ResourceUsage::new(used.messages, quota.messages),
+            group,
         })
     }
 
-    pub fn used(&self) -> QuotaAmount {
-        QuotaAmount { bytes: self.storage.used, messages: self.messages.used }
+    /// `grace` gives the grace for a limit.
+    pub fn roots(&self, grace: impl Fn(Option<u64>) -> u64) -> Vec<QuotaRoot> {
+        let root = |group: Option<&str>, storage: &ResourceUsage, messages: &ResourceUsage| QuotaRoot {
+            group: group.map(Into::into),
+            used: QuotaAmount { bytes: storage.used, messages: messages.used },
+            bytes: storage.limit,
+            messages: messages.limit,
+            grace_bytes: grace(storage.limit),
+        };
+
+        let shared = self.group.iter().map(|group| root(Some(&group.name), &group.storage, &group.messages));
+        [root(None, &self.storage, &self.messages)].into_iter().chain(shared).collect()
     }
 }
 

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use auth::UserRecord;
 use futures::future::BoxFuture;
 use model::AccountId;
+use model::user::account_id;
 
+use super::listing::FoundUser;
 use super::{AdminContext, AdminError, ErrorKind};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::context::reach::Reach;
 use crate::services::{Purpose, Services};
 
 /// Which names an operation accepts.
@@ -115,6 +118,42 @@ impl AdminContext {
                 Ok(_) | Err(_) => Err(missing),
             }
         })
+    }
+
+    /// Fails as for an unknown user, unless the name leads to an account within `reach`. A name that leads nowhere is
+    /// judged by itself. Returns its user.
+    pub async fn find_within(&self, reach: &Reach, name: &str) -> Result<Option<UserRecord>, AdminError> {
+        let outside = || AdminError::no_user(name);
+        // An id also names a deleted account, whose user is not known here.
+        if AccountId::parse_hex(name.split('@').next().unwrap_or(name)).is_some() {
+            return Err(outside());
+        }
+
+        let record = match self.find_even_if_deleted(name).await {
+            Err(error) if error.kind == ErrorKind::NoUser => {
+                return self.check_name_within(reach, name).map(|()| None);
+            }
+            found => found?,
+        };
+        if !reach.has_account(&record.user, &record.account) {
+            return Err(outside());
+        }
+
+        // The user database may have passed the account on to another name.
+        if let Some(entry) = self.existing(account_id(&record.account)) {
+            let FoundUser { record: holder, has_user } = self.user_of(&entry).await;
+            has_user.map_err(AdminError::try_again)?;
+            if !reach.has_account(&holder.user, &holder.account) {
+                return Err(outside());
+            }
+        }
+        Ok(Some(record))
+    }
+
+    /// Fails as for an unknown user, unless the name itself is within `reach`.
+    pub fn check_name_within(&self, reach: &Reach, name: &str) -> Result<(), AdminError> {
+        let canonical = self.running.services.auth.name(name).filter(|name| reach.has_name(name.as_str()));
+        canonical.map(drop).ok_or_else(|| AdminError::no_user(name))
     }
 
     /// See [`Services::has_account`].

@@ -12,6 +12,7 @@ mod job_findings;
 mod leftover_report;
 mod link_report;
 pub mod outages;
+pub mod reach;
 pub mod report;
 pub mod settings;
 mod setup_findings;

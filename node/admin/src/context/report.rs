@@ -48,7 +48,7 @@ type Pairs = Vec<[serde_json::Value; 2]>;
 
 pub struct Monitoring {
     pub tokens: Arc<Tokens>,
-    certificates: Arc<Resolver>,
+    pub certificates: Arc<Resolver>,
     /// Each edge's last poll, and its time.
     pub edges: Mutex<BTreeMap<u8, (EdgeStatus, i64)>>,
     history: Mutex<VecDeque<HealthSample>>,
@@ -100,6 +100,8 @@ pub struct NodeReport {
     pub certificates: Vec<(String, i64)>,
     /// By the certificate's name, the time from which its renewal is overdue.
     pub renewal_deadlines: BTreeMap<String, i64>,
+    /// The server names and the subdirectories of tls.directory whose certificates cannot be used.
+    pub skipped_certificates: Vec<String>,
     pub sites: Vec<LinkReport>,
     /// Each edge, and the seconds since its last poll.
     #[schemars(with = "Pairs")]
@@ -400,6 +402,7 @@ impl NodeContext {
                 .into_iter()
                 .map(|(name, validity)| (name, validity.renewal_deadline()))
                 .collect(),
+            skipped_certificates: self.monitoring.certificates.skipped().into_keys().collect(),
             sites,
             edges,
             accounts,

@@ -4,6 +4,8 @@ use config::ApiScope;
 use parking_lot::RwLock;
 use subtle::ConstantTimeEq;
 
+use super::reach::Reach;
+
 pub struct Tokens {
     pub metrics: Option<String>,
     pub api: RwLock<Vec<(String, ApiClient)>>,
@@ -13,6 +15,7 @@ pub struct Tokens {
 pub struct ApiClient {
     pub name: String,
     pub scope: ApiScope,
+    pub reach: Reach,
 }
 
 impl Tokens {

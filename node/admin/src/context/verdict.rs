@@ -282,9 +282,29 @@ fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel
         }
     }
 
+    find_certificate_risks(nodes, now_s, add);
+
+    if let Some((user, why)) = nodes.iter().find_map(|node| node.accounts.first()) {
+        add(
+            HealthLevel::Degraded,
+            format!("account {user} needs attention: {why}"),
+            "Run `roost verify` and `roost replication status` for that user.",
+        );
+    }
+}
+
+fn find_certificate_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel, String, &str)) {
+    const NAMED_MAX: usize = 5;
+
     for (name, CertificateInUse { renewal_deadline, expiry, host }) in certificates(nodes) {
         if expiry <= now_s {
-            add(HealthLevel::Failing, format!("the {name} certificate of {host} has expired"), "Renew it.");
+            // Any other certificate concerns one customer.
+            let level = if ["default", "cluster"].contains(&name) {
+                HealthLevel::Failing
+            } else {
+                HealthLevel::Degraded
+            };
+            add(level, format!("the {name} certificate of {host} has expired"), "Renew it.");
         } else if renewal_deadline < now_s {
             add(
                 HealthLevel::Degraded,
@@ -294,13 +314,22 @@ fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel
         }
     }
 
-    if let Some((user, why)) = nodes.iter().find_map(|node| node.accounts.first()) {
-        add(
-            HealthLevel::Degraded,
-            format!("account {user} needs attention: {why}"),
-            "Run `roost verify` and `roost replication status` for that user.",
-        );
-    }
+    let of_edges = edges(nodes).flat_map(|(edge, _)| &edge.skipped_certificates);
+    let skipped = nodes.iter().flat_map(|node| &node.skipped_certificates).chain(of_edges);
+    let skipped: BTreeSet<&str> = skipped.map(String::as_str).collect();
+    let subject = match skipped.len() {
+        0 => return,
+        1 => "1 certificate is".to_owned(),
+        count => format!("{count} certificates are"),
+    };
+
+    let names = Vec::from_iter(skipped.iter().copied().take(NAMED_MAX)).join(", ");
+    let more = if skipped.len() > NAMED_MAX { " and more" } else { "" };
+    add(
+        HealthLevel::Degraded,
+        format!("{subject} expired or unusable: {names}{more}"),
+        "`roost config check` gives the reasons. Renew or remove the files, and run `roost config reload`.",
+    );
 }
 
 fn find_missing_evidence(nodes: &[NodeReport], add: &mut impl FnMut(HealthLevel, String, &str)) {

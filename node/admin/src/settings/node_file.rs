@@ -150,5 +150,6 @@ impl NodeFile {
         Copies::of(
             key_files::configured(config).into_iter().filter(|path| named.contains(path) || self.lends(path)),
         )
+        .with_directory(&self.own)
     }
 }

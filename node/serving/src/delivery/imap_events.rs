@@ -198,6 +198,7 @@ impl Filter {
             sender: Arc::clone(&user),
             recipient: user,
             message_id: "".into(),
+            author: "".into(),
             ignores_detail: false,
             original_recipient: None,
         };

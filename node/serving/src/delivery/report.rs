@@ -39,6 +39,7 @@ impl DeliveryReport {
             mailbox: mailbox.clone(),
             sieve: sieve.clone(),
             from: from.map(str::to_owned),
+            author: envelope.map(|envelope| envelope.author.to_string()).filter(|author| !author.is_empty()),
             message_id: message_id.filter(|id| !id.is_empty()).map(str::to_owned),
             ..Activity::new(ActivityKind::Delivery, user)
         };

@@ -57,6 +57,8 @@ pub struct EdgeStatus {
     /// By the certificate's name.
     #[serde(default)]
     pub renewal_deadlines: std::collections::BTreeMap<String, i64>,
+    #[serde(default)]
+    pub skipped_certificates: Vec<String>,
 }
 
 /// The fields of a [`auth::LoginContext`], and what the edge hides from the client.

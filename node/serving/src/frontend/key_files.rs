@@ -14,8 +14,10 @@ use nfs_compat::{DiskFs, ErrorKind, Fs};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
+use super::certificate_directory;
+
 /// Certificate chains and keys are small.
-const PEM_BYTES_MAX: u64 = 1 << 20;
+pub(super) const PEM_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Default)]
 pub struct KeyFiles {
@@ -42,6 +44,17 @@ impl Copies {
             Some((path.clone(), FileCopy { bytes: fs.read(path, PEM_BYTES_MAX).ok()?, modified }))
         };
         Self(paths.into_iter().filter_map(copy).collect())
+    }
+
+    /// Adds `tls.directory`, which is copied as a whole.
+    #[must_use]
+    pub fn with_directory(mut self, config: &Config) -> Self {
+        let copy = |directory: &PathBuf| {
+            let bytes = certificate_directory::copy(directory)?;
+            Some((directory.clone(), FileCopy { bytes, modified: SystemTime::UNIX_EPOCH }))
+        };
+        self.0.extend(config.tls.directory.as_ref().and_then(copy));
+        self
     }
 
     pub fn has(&self, path: &Path) -> bool {
@@ -90,7 +103,11 @@ pub fn configured(config: &Config) -> BTreeSet<&PathBuf> {
 impl KeyFiles {
     /// Copies the configured files into memory.
     pub fn copy(config: &Config) -> Self {
-        Copies::of(configured(config)).into()
+        Copies::of(configured(config)).with_directory(config).into()
+    }
+
+    pub(super) fn copy_of(&self, path: &Path) -> Option<Vec<u8>> {
+        self.copies.read().0.get(path).map(|copy| copy.bytes.clone())
     }
 
     /// Those of the `handed` files that this node needs, and that a reload applies.
@@ -100,7 +117,9 @@ impl KeyFiles {
 
         let mut renewed = handed.clone();
         renewed.0.retain(|path, copy| {
-            !read_once.contains(path) && copies.0.get(path) != Some(copy) && DiskFs::new().open(path).is_err()
+            let is_needed =
+                || config.tls.directory.as_ref() == Some(path) || DiskFs::new().open(path).is_err();
+            !read_once.contains(path) && copies.0.get(path) != Some(copy) && is_needed()
         });
         renewed
     }
@@ -148,6 +167,10 @@ impl KeyFiles {
                 stale.push(StaleFile::Changed(path.clone()));
             }
         }
+
+        let is_hidden =
+            |directory: &&PathBuf| !handed.has(directory) && certificate_directory::is_hidden(directory);
+        stale.extend(config.tls.directory.iter().filter(is_hidden).cloned().map(StaleFile::Hidden));
         stale
     }
 
@@ -172,17 +195,25 @@ impl KeyFiles {
 
     /// Like [`Self::read`], for a file whose old contents are better than none.
     pub fn read_or_last_copy(&self, fs: &dyn Fs, path: &Path) -> Result<Vec<u8>> {
-        let copy = || self.copies.read().0.get(path).map(|copy| copy.bytes.clone());
-        self.read(fs, path).or_else(|error| copy().ok_or(error))
+        self.read(fs, path).or_else(|error| self.copy_of(path).ok_or(error))
     }
 
     /// Logs the files that this node cannot read again by itself.
     pub fn log_unreadable(&self, fs: &dyn Fs) {
-        for path in self.copies.read().0.keys().filter(|path| fs.open(path).is_err()) {
+        const NAMED_MAX: usize = 10;
+
+        let is_hidden = |path: &&PathBuf| {
+            if path.is_dir() { certificate_directory::is_hidden(path) } else { fs.open(path).is_err() }
+        };
+        let hidden: BTreeSet<PathBuf> = self.copies.read().0.keys().filter(is_hidden).cloned().collect();
+        for path in hidden.iter().take(NAMED_MAX) {
             tracing::info!(
                 file = %path.display(),
                 "node.run_as cannot read this file, so its renewal needs `roost config reload` as root"
             );
+        }
+        if hidden.len() > NAMED_MAX {
+            tracing::info!(files = hidden.len() - NAMED_MAX, "node.run_as cannot read further files either");
         }
     }
 }

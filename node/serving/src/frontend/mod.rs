@@ -4,6 +4,7 @@
 
 pub mod adopted_subscriptions;
 pub mod backend;
+mod certificate_directory;
 pub mod clients;
 pub mod connection;
 pub mod deflate;

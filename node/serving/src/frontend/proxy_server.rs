@@ -317,6 +317,7 @@ impl ProxyServer {
         tracing::debug!(%edge, session = envelope.session, recipients = recipients.len(), octets = spooled.size, "message received from another node");
         let sender: Arc<str> = envelope.sender.into();
         let message_id: Arc<str> = envelope.message_id.into();
+        let author: Arc<str> = envelope.author.into();
 
         let urgency = urgency_of(recipients.len());
         let stored = stream::iter(recipients).map(|(recipient, found)| {
@@ -326,6 +327,7 @@ impl ProxyServer {
                 sender: Arc::clone(&sender),
                 recipient: recipient.address.as_str().into(),
                 message_id,
+                author: Arc::clone(&author),
                 ignores_detail: recipient.ignores_detail,
                 original_recipient: recipient.original_address.as_deref().map(Arc::from),
             };

@@ -1,13 +1,16 @@
 //! TLS certificates for client connections. They are reloaded when their files change. If none is configured,
 //! a self-signed one is generated at startup.
+//!
+//! Invariant: only the default certificate can keep a node from starting. Any other that cannot be used is skipped.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use nfs_compat::Fs;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rpc::validity::Validity;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
@@ -17,7 +20,12 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{ServerConfig, version};
 use tokio_rustls::TlsAcceptor;
 
+use crate::frontend::certificate_directory::{CertificateDirectory, server_names};
 use crate::frontend::key_files::KeyFiles;
+use crate::time;
+
+/// How often the directory is read without a reload, for the renewals in it.
+const DIRECTORY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Where certificates come from.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +33,7 @@ pub struct Options {
     pub default: Option<CertificateFiles>,
     /// Certificates by server name (SNI).
     pub named: Vec<(String, CertificateFiles)>,
+    pub directory: Option<PathBuf>,
     pub tls_1_2: bool,
     /// The names for a self-signed certificate.
     pub own_names: Vec<String>,
@@ -61,7 +70,18 @@ pub struct Resolver {
     fs: Arc<dyn Fs>,
     keys: Arc<KeyFiles>,
     default: WatchedCertificate,
-    named: Vec<(String, WatchedCertificate)>,
+    further: RwLock<Arc<FurtherCertificates>>,
+    /// Those of the last reload. Locked while the certificates are read.
+    options: Mutex<Options>,
+}
+
+/// All but the default.
+#[derive(Default)]
+struct FurtherCertificates {
+    named: BTreeMap<String, Arc<WatchedCertificate>>,
+    directory: CertificateDirectory,
+    /// By the server name or the subdirectory.
+    problems: BTreeMap<String, String>,
 }
 
 impl std::fmt::Debug for Resolver {
@@ -93,14 +113,96 @@ struct FilesStamp {
 impl Resolver {
     /// The name and the validity of each configured certificate that is in use.
     pub fn validities(&self) -> Vec<(String, Validity)> {
-        let all = [("default", &self.default)]
-            .into_iter()
-            .chain(self.named.iter().map(|(name, one)| (&**name, one)));
+        let further = self.further();
+        let named = further.named.iter().map(|(name, one)| (name.as_str(), &**one));
+        let all = [("default", &self.default)].into_iter().chain(named);
         all.filter(|(_, one)| one.files.is_some())
             .filter_map(|(name, one)| {
                 Some((name.to_owned(), Validity::of(one.current(&*self.fs, &self.keys).cert.first()?)?))
             })
             .collect()
+    }
+
+    /// The server names and the subdirectories whose certificates cannot be used, each with the reason.
+    pub fn skipped(&self) -> BTreeMap<String, String> {
+        let further = self.further();
+        let expired = further.directory.expired(time::unix_s());
+        let expired = expired
+            .map(|name| (name.to_owned(), "its certificate has expired, or is not valid yet".to_owned()));
+        expired.chain(further.problems.clone()).collect()
+    }
+
+    fn further(&self) -> Arc<FurtherCertificates> {
+        Arc::clone(&self.further.read())
+    }
+
+    /// Reads all certificates but the default again. Returns whether clients get other ones now. Blocking.
+    pub fn reload(&self, options: &Options) -> bool {
+        let mut current = self.options.lock();
+        current.clone_from(options);
+        self.read_further(&current)
+    }
+
+    /// Follows the renewals in the directory for as long as the runtime lasts.
+    pub fn watch_directory(self: &Arc<Self>) {
+        let resolver = Arc::downgrade(self);
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(DIRECTORY_INTERVAL).await;
+                let Some(resolver) = resolver.upgrade() else { return };
+                let _ = tokio::task::spawn_blocking(move || resolver.read_further(&resolver.options.lock()))
+                    .await;
+            }
+        });
+    }
+
+    fn read_further(&self, options: &Options) -> bool {
+        let old = self.further();
+        let mut new = FurtherCertificates::default();
+        if let Some(directory) = &options.directory {
+            new.directory = old.directory.read_again(directory, &self.keys);
+            new.problems.clone_from(&new.directory.problems);
+        }
+
+        for (name, files) in &options.named {
+            let name = name.to_lowercase();
+            let usable = match WatchedCertificate::read(&*self.fs, &self.keys, files) {
+                Ok(read) => Some(Arc::new(read)),
+                Err(error) => {
+                    new.problems.insert(name.clone(), format!("{error:#}"));
+                    old.named.get(&name).cloned()
+                }
+            };
+            new.named.extend(usable.map(|usable| (name, usable)));
+        }
+
+        for (name, why) in new.problems.iter().filter(|(name, why)| old.problems.get(*name) != Some(why)) {
+            tracing::warn!(name, "cannot use a certificate: {why}");
+        }
+        let chains = |all: &FurtherCertificates| {
+            Vec::from_iter(all.named.values().map(|one| one.current.lock().key.cert.clone()))
+        };
+        let has_changed =
+            !new.directory.has_same_certificates(&old.directory) || chains(&new) != chains(&old);
+        *self.further.write() = Arc::new(new);
+        has_changed
+    }
+
+    fn find(&self, server_name: &str) -> Option<Arc<CertifiedKey>> {
+        let further = self.further();
+        let wildcard = server_name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+        let names = [Some(server_name), wildcard.as_deref()].into_iter().flatten();
+        if let Some(named) = names.clone().find_map(|name| further.named.get(name)) {
+            return Some(named.current(&*self.fs, &self.keys));
+        }
+
+        // No customer's certificate takes the site's own names away.
+        let now_s = time::unix_s();
+        let is_own = || {
+            let own = server_names(&self.default.current(&*self.fs, &self.keys));
+            self.default.files.is_some() && own.iter().any(|own| own == server_name)
+        };
+        names.into_iter().find_map(|name| further.directory.find(name, now_s)).filter(|_| !is_own())
     }
 
     fn new(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Result<Self> {
@@ -115,22 +217,16 @@ impl Resolver {
                 WatchedCertificate::self_signed(&options.own_names)?
             }
         };
-        let named = options
-            .named
-            .iter()
-            .map(|(name, files)| Ok((name.to_lowercase(), WatchedCertificate::read(&*fs, &keys, files)?)));
-        let named = named.collect::<Result<_>>()?;
-        Ok(Self { fs, keys, default, named })
+        let resolver = Self { fs, keys, default, further: RwLock::default(), options: Mutex::default() };
+        resolver.reload(options);
+        Ok(resolver)
     }
 }
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let name = hello.server_name().map(str::to_lowercase);
-        let find = |name: &str| self.named.iter().find(|(known, _)| known == name);
-        let named =
-            name.and_then(|name| find(&name).or_else(|| find(&format!("*.{}", name.split_once('.')?.1))));
-        Some(named.map_or(&self.default, |(_, loaded)| loaded).current(&*self.fs, &self.keys))
+        let named = hello.server_name().and_then(|name| self.find(&name.to_lowercase()));
+        Some(named.unwrap_or_else(|| self.default.current(&*self.fs, &self.keys)))
     }
 }
 
@@ -193,16 +289,19 @@ fn modified(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> FilesStam
     FilesStamp { times: at(&files.certificate).zip(at(&files.key)), copies_version: keys.version() }
 }
 
-fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<Arc<CertifiedKey>> {
-    let pem = keys.read(fs, &files.certificate)?;
-    let chain = CertificateDer::pem_slice_iter(&pem)
+pub fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<Arc<CertifiedKey>> {
+    parse_pair(&keys.read(fs, &files.certificate)?, &keys.read(fs, &files.key)?, files)
+}
+
+/// `files` names the two in an error.
+pub(super) fn parse_pair(chain: &[u8], key: &[u8], files: &CertificateFiles) -> Result<Arc<CertifiedKey>> {
+    let chain = CertificateDer::pem_slice_iter(chain)
         .collect::<Result<Vec<_>, _>>()
         .with_context(|| format!("{} is not a PEM certificate", files.certificate.display()))?;
     if chain.is_empty() {
         bail!("{} has no certificate", files.certificate.display());
     }
-    let pem = keys.read(fs, &files.key)?;
-    let key = PrivateKeyDer::from_pem_slice(&pem)
+    let key = PrivateKeyDer::from_pem_slice(key)
         .with_context(|| format!("{} has no private key", files.key.display()))?;
     let key = any_supported_type(&key).ok().with_context(|| {
         format!(

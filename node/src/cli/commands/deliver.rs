@@ -143,6 +143,7 @@ pub(crate) async fn run(context: &Context, args: &DeliverArgs) -> Result<Exit, A
         recipient: address(args.recipient.as_ref().filter(|recipient| !recipient.is_empty()).unwrap_or(user)),
         original_recipient: None,
         message_id: field(b"Message-ID").unwrap_or_default().into(),
+        author: message::author(fields).into(),
         ignores_detail: !context.running.config.lmtp.detail_mailbox_for_deliver,
     };
 

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::admin::AdminError;
-use crate::admin::messages::{DuplicateKey, ExpungeMessages};
+use crate::admin::messages::{DuplicateKey, ExpungeMessages, MessagesExpunged};
 use crate::admin::query::ParsedQuery;
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
@@ -23,6 +23,9 @@ pub(crate) struct ExpungeArgs {
     /// Expunge only the matches that repeat an earlier one of their mailbox in this respect
     #[arg(long, value_name = "KEY")]
     duplicates: Option<DuplicateKey>,
+    /// Only show how many messages each mailbox would lose
+    #[arg(long)]
+    dry_run: bool,
 }
 
 impl ExpungeArgs {
@@ -35,7 +38,8 @@ pub(crate) async fn run(context: &Context, args: &ExpungeArgs) -> Result<Exit, A
     let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First)
         .await?
         .only_current();
-    let expunge = ExpungeMessages { query: chosen.rest.clone(), duplicates: args.duplicates };
+    let expunge =
+        ExpungeMessages { query: chosen.rest.clone(), duplicates: args.duplicates, dry_run: args.dry_run };
     // These errors would repeat for every user. Only an owner's clock matters.
     if chosen.are_local(context) {
         expunge.checked_query()?;
@@ -43,5 +47,13 @@ pub(crate) async fn run(context: &Context, args: &ExpungeArgs) -> Result<Exit, A
         ParsedQuery::parse(&expunge.query, time::unix_s())?;
     }
 
-    run_for_each(context, chosen, &expunge, |reply| format!("{} expunged", reply.expunged)).await
+    let many = chosen.many;
+    let text = |reply: &MessagesExpunged| match &reply.dry_run {
+        None => format!("{} expunged", reply.expunged),
+        Some(matches) if matches.is_empty() && !many => "0 would be expunged".to_owned(),
+        Some(matches) => {
+            matches.iter().map(|(name, count)| format!("{count} would be expunged from {name}\n")).collect()
+        }
+    };
+    run_for_each(context, chosen, &expunge, text).await
 }

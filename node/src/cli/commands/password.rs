@@ -5,7 +5,8 @@ use clap::Subcommand;
 
 use crate::admin::AdminError;
 use crate::admin::passwords::{
-    AddPassword, ListPasswords, PasswordEntry, PasswordsForLogin, RevokePassword, parse_label,
+    AddPassword, ListPasswords, PasswordEntry, PasswordRevoked, PasswordsForLogin, RevokePassword,
+    parse_label,
 };
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
@@ -30,11 +31,11 @@ pub(crate) enum PasswordCommand {
     /// List a user's app passwords
     List {
         user: String,
-        /// Print the stored form of the unexpired passwords, for a node that checks a login
+        /// Print the stored form of the passwords, for a node that checks a login
         #[arg(long, hide = true)]
         for_login: bool,
     },
-    /// Delete an app password; `roost kick` ends the sessions that are open
+    /// Delete an app password and end its sessions, at all sites
     Revoke { user: String, label: String },
 }
 
@@ -53,7 +54,7 @@ pub(crate) async fn run(context: &Context, command: PasswordCommand) -> Result<E
         }
         PasswordCommand::Revoke { user, label } => {
             let revoke = RevokePassword { label };
-            context.on_account(&user, revoke, |reply| format!("{} revoked\n", reply.revoked)).await
+            context.on_account(&user, revoke, revoked_text).await
         }
         PasswordCommand::List { user, for_login: true } => {
             context.on_account(&user, PasswordsForLogin, |_| String::new()).await
@@ -62,6 +63,14 @@ pub(crate) async fn run(context: &Context, command: PasswordCommand) -> Result<E
             context.on_account(&user, ListPasswords, |entries| list_text(entries)).await
         }
     }
+}
+
+fn revoked_text(PasswordRevoked { revoked, pending_sites }: &PasswordRevoked) -> String {
+    let mut text = format!("{revoked} revoked\n");
+    for site in pending_sites {
+        text += &format!("site {site} still accepts it, until replication reaches that site\n");
+    }
+    text
 }
 
 fn list_text(entries: &[PasswordEntry]) -> String {

@@ -34,6 +34,12 @@ pub(crate) struct RestoreArgs {
     /// Only this mailbox, by its name in the backup. Takes * and ?, and can be repeated
     #[arg(long, value_name = "NAME")]
     mailbox: Vec<String>,
+    /// Take each NAME as it is, even if it has * or ?
+    #[arg(long, requires = "mailbox", conflicts_with = "from")]
+    exact: bool,
+    /// Restore the mailboxes below each NAME too
+    #[arg(long, requires = "mailbox", conflicts_with = "from")]
+    subfolders: bool,
     /// Put the backup's mailboxes below this one
     #[arg(long, value_name = "PARENT")]
     into: Option<String>,
@@ -86,6 +92,8 @@ impl RestoreArgs {
         let options = RestoreOptions {
             at: self.at,
             mailbox: self.mailbox.clone(),
+            exact: self.exact,
+            subfolders: self.subfolders,
             into: self.into.clone(),
             from: self.from.clone(),
             deleted: self.deleted,

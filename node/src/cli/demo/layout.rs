@@ -21,7 +21,9 @@ use crate::settings::keys::{remove, set};
 
 /// The user that owns the mail if the demo is started as root.
 const RUN_AS: &str = "nobody";
-const USERS: [&str; 2] = ["ada@example.org", "grace@example.org"];
+const USERS: [&str; 3] = [DOMAIN_ADMIN, "grace@example.org", "alan@example.com"];
+/// She administers her domain.
+pub(super) const DOMAIN_ADMIN: &str = "ada@example.org";
 const PASSWORD_CHARACTERS: usize = 16;
 const SOCKET: &str = "admin.sock";
 const CONFIG: &str = "roost.toml";
@@ -180,6 +182,7 @@ impl Layout {
                 set(&mut token, key, value);
             }
             set(&mut table, "api.tokens", vec![token]);
+            set(&mut table, "api.self_service", true);
             set(&mut table, "relay.to", vec![self.mta.to_string()]);
             set(&mut table, "auth.mechanisms", vec!["PLAIN", "LOGIN", "SCRAM-SHA-256"]);
         }
@@ -282,7 +285,8 @@ fn users(accounts: &[Account]) -> Result<String, AdminError> {
     for Account { user, password } in accounts {
         let hash = auth::scheme::hash(Scheme::ScramSha256, password);
         let hash = hash.map_err(|error| AdminError::new(ErrorKind::Software, error.to_string()))?;
-        text.push_str(&format!("{user}:{hash}::::::\n"));
+        let rights = if user == DOMAIN_ADMIN { " admin_of=*@example.org" } else { "" };
+        text.push_str(&format!("{user}:{hash}::::::quota_group=%d quota_group_rule=*:storage=5G{rights}\n"));
     }
     Ok(text)
 }

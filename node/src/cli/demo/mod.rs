@@ -1,4 +1,4 @@
-//! `roost demo`: runs two sites as real processes on loopback, with two users and sample mail.
+//! `roost demo`: runs two sites as real processes on loopback, with two domains and sample mail.
 //!
 //! Invariants:
 //! - No node outlives the demo, however it exits. Each node reads a pipe from the demo and stops when it
@@ -28,7 +28,7 @@ use crate::admin::{AdminError, ErrorKind};
 use layout::Layout;
 use node::Node;
 
-/// Run a demo cluster on loopback with two users, deliver sample mail by LMTP, and read it by IMAP and POP3
+/// Run a demo cluster on loopback with two domains, deliver sample mail by LMTP, and read it by IMAP and POP3
 ///
 /// Runs until Ctrl-C, which stops all nodes. DIR/demo.json lists the addresses, users and passwords.
 #[derive(Debug, Args)]
@@ -219,6 +219,11 @@ fn connection_details(demo: &Demo, directory: &Directory) -> String {
         text.push_str(&format!(
             "\nThe console\n  open http://{}/console and sign in with {token}\n",
             node.admin_http
+        ));
+        text.push_str(&format!(
+            "\nA user's own page\n  open http://{}/account and sign in as a user; {} administers her domain\n",
+            node.jmap,
+            layout::DOMAIN_ADMIN
         ));
     }
 

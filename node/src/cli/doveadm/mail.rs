@@ -45,13 +45,17 @@ impl DoveadmCall {
                 self.with_input(&SaveMessage { mailbox })
             }
             (["expunge"], query) => Ok(self
-                .for_users(&ExpungeMessages { query: removal_query(self.names, query)?, duplicates: None })?
+                .for_users(&ExpungeMessages {
+                    query: removal_query(self.names, query)?,
+                    duplicates: None,
+                    dry_run: false,
+                })?
                 .exit),
             (["deduplicate"], query) => {
                 let key =
                     if self.option('m').is_some() { DuplicateKey::MessageId } else { DuplicateKey::Guid };
                 let query = with_local_names(self.names, query);
-                Ok(self.for_users(&ExpungeMessages { query, duplicates: Some(key) })?.exit)
+                Ok(self.for_users(&ExpungeMessages { query, duplicates: Some(key), dry_run: false })?.exit)
             }
             (["flags", verb @ ("add" | "remove" | "replace")], [flags, query @ ..]) => {
                 let operands = [vec![flags.clone()], with_local_names(self.names, query)].concat();

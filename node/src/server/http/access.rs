@@ -1,10 +1,10 @@
 //! Decides who may use `listen.admin_http`.
 //!
-//! The API always needs one of `api.tokens`. The other routes accept those and `metrics.token`, and need none on
+//! The API always needs one of `api.tokens`. The other routes accept those for the whole site and `metrics.token`, and need none on
 //! loopback unless `metrics.token` is set or a proxy has forwarded the request. A probe without a token gets only the
 //! status.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use config::Config;
 
+use crate::context::reach::Reach;
 use crate::context::tokens::{ApiClient, Tokens, is_same};
 use crate::frontend::key_files::KeyFiles;
 use crate::server::options::search::secret;
@@ -28,8 +29,8 @@ const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 pub(super) const WRONG_TOKEN: &str = "the token is missing or wrong";
 
 /// `token` is the name of a valid token.
-pub(super) fn log_refusal(remote: SocketAddr, token: Option<&str>, why: &str) {
-    tracing::info!(token, why, remote = %remote.ip().to_canonical(), "HTTP request refused");
+pub(super) fn log_refusal(remote: IpAddr, token: Option<&str>, why: &str) {
+    tracing::info!(token, why, remote = %remote.to_canonical(), "HTTP request refused");
 }
 
 /// Reads and checks the configured tokens.
@@ -42,7 +43,7 @@ pub fn load_tokens(config: &Config, keys: &KeyFiles) -> Result<Tokens> {
     );
 
     let mut api = Vec::<(String, ApiClient)>::new();
-    for config::ApiToken { name, token, scope } in config.api.tokens.iter() {
+    for config::ApiToken { name, token, scope, users } in config.api.tokens.iter() {
         let token = match token {
             Some(token) => secret("api.tokens", token, keys)?,
             None => String::new(),
@@ -56,7 +57,8 @@ pub fn load_tokens(config: &Config, keys: &KeyFiles) -> Result<Tokens> {
             !api.iter().map(|(other, _)| other).chain(&metrics).any(|other| *other == token),
             "api.tokens: the token of {name:?} is used twice"
         );
-        api.push((token, ApiClient { name: name.clone(), scope: *scope }));
+        let reach = users.clone().map_or(Reach::Site, Reach::of_patterns);
+        api.push((token, ApiClient { name: name.clone(), scope: *scope, reach }));
     }
     Ok(Tokens { metrics, api: api.into() })
 }
@@ -91,7 +93,7 @@ async fn authorize(
     let is_forwarded = FORWARDING_FIELDS.iter().any(|name| request.headers().contains_key(*name));
     let is_local = remote.ip().to_canonical().is_loopback() && !is_forwarded;
     let is_allowed = tokens.metrics.as_ref().map_or(is_local, |token| is_same(token, given));
-    if is_allowed || tokens.client(given).is_some() {
+    if is_allowed || tokens.client(given).is_some_and(|client| client.reach.is_site()) {
         return next.run(request).await;
     }
 
@@ -105,7 +107,7 @@ async fn authorize(
 
     // A browser first asks without a token.
     if !given.is_empty() {
-        log_refusal(remote, None, WRONG_TOKEN);
+        log_refusal(remote.ip(), None, WRONG_TOKEN);
     }
     (
         StatusCode::UNAUTHORIZED,

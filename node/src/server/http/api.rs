@@ -1,34 +1,47 @@
-//! Serves the management API: checks the token and the parameters, runs the operation, and audits changes.
+//! Serves the management API: checks the caller and the parameters, runs the operation, and audits changes.
 //!
 //! Invariant: `{user}` is always one user, and never a pattern.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::extract::{ConnectInfo, Path, Query, Request, State};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Extension, Json, RequestExt, Router};
-use config::ApiScope;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::access::{WRONG_TOKEN, credentials, log_refusal};
+use super::guard::{self, Denial};
 use super::parameters::Arguments;
 use super::route::{ApiCall, ApiRoute};
 use super::routes::ROUTES;
+use super::{Unavailable, redaction};
 use crate::admin::users::is_pattern;
-use crate::admin::{AdminContext, AdminError};
+use crate::admin::{AdminContext, AdminError, ErrorKind};
+use crate::context::NodeContext;
 use crate::context::tokens::{ApiClient, Tokens};
+use crate::frontend::jmap::SignedIn;
 use crate::server::startup::Startup;
 
 pub(super) const PREFIX: &str = "/api/v1";
 const BODY_BYTES_MAX: usize = 128 << 10;
 
-struct ApiError(StatusCode, String);
+/// Who has sent a request. The listener's layer adds it.
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) client: ApiClient,
+    pub(super) remote: IpAddr,
+    pub(super) node: Result<Arc<NodeContext>, Unavailable>,
+    /// It counts as one of the user's requests for as long as the operation runs.
+    pub(super) _signed_in: Option<Arc<SignedIn>>,
+}
+
+pub(super) struct ApiError(pub(super) StatusCode, pub(super) String);
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ErrorReply {
@@ -51,18 +64,34 @@ fn invalid(why: impl std::fmt::Display) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, why.to_string())
 }
 
-fn forbidden(remote: SocketAddr, client: &ApiClient, why: String) -> ApiError {
-    log_refusal(remote, Some(&client.name), &why);
-    ApiError(StatusCode::FORBIDDEN, why)
+impl Caller {
+    fn refuse(&self, denial: Denial) -> ApiError {
+        match denial {
+            Denial::Forbidden(why) => {
+                log_refusal(self.remote, Some(&self.client.name), &why);
+                ApiError(StatusCode::FORBIDDEN, why)
+            }
+            Denial::Failed(error) if error.kind == ErrorKind::NoUser => error.into(),
+            Denial::Failed(error) => redaction::of_error(error, &self.client.reach).into(),
+        }
+    }
 }
 
-pub(super) fn routes(startup: Startup, tokens: Arc<Tokens>) -> Router {
+/// The routes for `listen.admin_http`, where a caller needs a token.
+pub(super) fn routes_for_tokens(startup: Startup, tokens: Arc<Tokens>) -> Router {
+    routes().layer(middleware::from_fn_with_state((startup, tokens), check_token))
+}
+
+/// They need a layer that adds the [`Caller`].
+pub(super) fn routes() -> Router {
     let mut router = Router::new().route("/openapi.json", get(async || Json(super::openapi::description())));
     for route in ROUTES.iter() {
-        let handler = move |State(startup), Extension(client), ConnectInfo(remote), request| async move {
+        let handler = move |Extension(caller), request| async move {
             // A change and its audit record must complete even if the client disconnects.
-            let task = tokio::spawn(handle(route, startup, client, remote, request));
-            task.await.map_err(|error| ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
+            let task = tokio::spawn(handle(route, caller, request));
+            let reply =
+                task.await.map_err(|error| ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()));
+            ([(header::CACHE_CONTROL, "no-store")], reply)
         };
         router = router.route(
             route.endpoint.path,
@@ -74,42 +103,30 @@ pub(super) fn routes(startup: Startup, tokens: Arc<Tokens>) -> Router {
         );
     }
 
-    router
-        .fallback(async || ApiError(StatusCode::NOT_FOUND, "no such route; see openapi.json".to_owned()))
-        .layer(middleware::from_fn_with_state(tokens, authorize))
-        .with_state(startup)
+    router.fallback(async || ApiError(StatusCode::NOT_FOUND, "no such route; see openapi.json".to_owned()))
 }
 
-async fn authorize(
-    State(tokens): State<Arc<Tokens>>,
+async fn check_token(
+    State((startup, tokens)): State<(Startup, Arc<Tokens>)>,
     ConnectInfo(remote): ConnectInfo<SocketAddr>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let Some(client) = credentials(request.headers(), "Bearer").and_then(|given| tokens.client(given)) else {
-        log_refusal(remote, None, WRONG_TOKEN);
+        log_refusal(remote.ip(), None, WRONG_TOKEN);
         let error =
             ApiError(StatusCode::UNAUTHORIZED, "send one of api.tokens as Authorization: Bearer".to_owned());
         return ([(header::WWW_AUTHENTICATE, "Bearer")], error).into_response();
     };
-    if client.scope == ApiScope::Read && ![Method::GET, Method::HEAD].contains(request.method()) {
-        return forbidden(remote, &client, "this token may only read".to_owned()).into_response();
-    }
-    request.extensions_mut().insert(client);
-    ([(header::CACHE_CONTROL, "no-store")], next.run(request).await).into_response()
+
+    let node = super::running(&startup).await;
+    request.extensions_mut().insert(Caller { client, remote: remote.ip(), node, _signed_in: None });
+    next.run(request).await
 }
 
-async fn handle(
-    route: &ApiRoute,
-    startup: Startup,
-    client: ApiClient,
-    remote: SocketAddr,
-    request: Request,
-) -> Result<Json<Value>, ApiError> {
-    if client.scope != ApiScope::Admin && !route.endpoint.scopes.contains(&client.scope) {
-        let why = format!("a token of the scope {} may not do this", client.scope.name());
-        return Err(forbidden(remote, &client, why));
-    }
+async fn handle(route: &ApiRoute, caller: Caller, request: Request) -> Result<Json<Value>, ApiError> {
+    let Caller { client, remote, node, .. } = &caller;
+    guard::check_route(&route.endpoint, client).map_err(|denial| caller.refuse(denial))?;
 
     let arguments = read_arguments(route, request).await?;
     let mut parameters = json!({});
@@ -123,12 +140,13 @@ async fn handle(
         return Err(AdminError::no_user(user).into());
     }
 
-    let node = super::running(&startup).await.map_err(|(status, why)| ApiError(status, why))?;
-    let call = ApiCall {
-        context: AdminContext::in_process(node),
-        user: user.cloned().unwrap_or_default(),
-        client: client.clone(),
-    };
+    let node =
+        node.clone().map_err(|(_, why)| redaction::of_error(AdminError::try_again(why), &client.reach))?;
+    let context = AdminContext::in_process(node);
+    let checked = guard::check_request(&context, &route.endpoint, client, &parameters).await;
+    checked.map_err(|denial| caller.refuse(denial))?;
+
+    let call = ApiCall { context, user: user.cloned().unwrap_or_default(), client: client.clone() };
     let reply = (route.handler)(call, parameters).await;
 
     if route.endpoint.method != "GET" {
@@ -136,10 +154,17 @@ async fn handle(
             Ok(_) => StatusCode::OK,
             Err(error) => error.kind.http_status(),
         };
-        tracing::info!(target: replication::AUDIT, token = client.name, remote = %remote.ip(),
+        let (token, signed_in) = match client.reach.own() {
+            Some(own) => (None, Some(own.user.as_str())),
+            None => (Some(client.name.as_str()), None),
+        };
+        tracing::info!(target: replication::AUDIT, token, signed_in, %remote,
             command = route.command, user, ?arguments, status = status.as_u16(), "API request");
     }
-    Ok(Json(reply?))
+
+    let mut reply = reply.map_err(|error| redaction::of_error(error, &client.reach))?;
+    redaction::of_reply(&mut reply, &client.reach);
+    Ok(Json(reply))
 }
 
 async fn read_arguments(route: &ApiRoute, mut request: Request) -> Result<Arguments, ApiError> {

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - Each request needs one of `api.tokens`, and a token that may only read changes nothing.
+//! - A token for some users stays in their accounts, and learns no path and no other user's name.
 //! - A command with a parameter that Roost does not know is not run.
 //! - A browser's stored password is not enough, because a page of another site cannot send this content type.
 
@@ -18,6 +19,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use codec::imap::MailboxNaming;
 use config::ApiScope;
 use model::MailboxName;
+use model::rights::{AclSubject, Identifier};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -34,6 +36,7 @@ use crate::admin::messages::MoveMessages;
 use crate::admin::quota::GetQuota;
 use crate::admin::users::is_pattern;
 use crate::admin::{AccountOperation, AdminContext, AdminError, ErrorKind, SiteOperation};
+use crate::context::reach::Reach;
 use crate::context::tokens::{ApiClient, Tokens};
 use crate::frontend::protocols;
 use crate::server::startup::Startup;
@@ -125,13 +128,26 @@ enum Words {
 }
 
 impl Words {
-    fn into_list(self) -> Vec<String> {
+    fn as_slice(&self) -> &[String] {
         match self {
-            Self::One(word) => vec![word],
+            Self::One(word) => std::slice::from_ref(word),
             Self::Many(words) => words,
-            Self::None => Vec::new(),
+            Self::None => &[],
         }
     }
+
+    fn into_list(self) -> Vec<String> {
+        self.as_slice().to_vec()
+    }
+}
+
+/// Whether a mailbox is the one named `parent`, or below it.
+fn is_within(name: &str, parent: &str) -> bool {
+    let rest = name
+        .get(..parent.len())
+        .filter(|start| start.eq_ignore_ascii_case(parent))
+        .map(|_| &name[parent.len()..]);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 pub(super) fn routes(startup: Startup, tokens: Arc<Tokens>) -> Router {
@@ -166,7 +182,11 @@ async fn serve(startup: Startup, client: ApiClient, remote: SocketAddr, body: By
         Ok(node) => node,
         Err(unavailable) => return unavailable.into_response(),
     };
-    let call = Call { names: protocols::names(&node.config), context: AdminContext::in_process(node) };
+    let call = Call {
+        names: protocols::names(&node.config),
+        context: AdminContext::in_process(node),
+        reach: client.reach.clone(),
+    };
 
     let mut replies = Vec::new();
     for (name, mut parameters, tag) in requests {
@@ -205,10 +225,52 @@ async fn serve(startup: Startup, client: ApiClient, remote: SocketAddr, body: By
 struct Call {
     context: AdminContext,
     names: MailboxNaming,
+    reach: Reach,
 }
 
 impl Call {
+    /// Refuses what would take a customer beyond its users' own accounts. [`Self::ask`] checks the user.
+    async fn check_reach(&self, command: &Command) -> Result<(), AdminError> {
+        let is_own = |name: &str| self.is_own_mailbox(name);
+        let is_allowed = match command {
+            _ if self.reach.is_site() => true,
+            Command::User { user_mask } => user_mask.as_slice().iter().all(|mask| is_pattern(mask)),
+            Command::DictIter { .. } | Command::DictSet { .. } | Command::DictUnset { .. } => false,
+            Command::AclSet { user, mailbox, id, .. } => {
+                is_own(mailbox) && self.reaches_subject(user, id).await
+            }
+            Command::AclGet { mailbox, .. } | Command::AclDelete { mailbox, .. } => is_own(mailbox),
+            Command::MailboxList { mailbox_mask: names, .. }
+            | Command::MailboxCreate { mailbox: names, .. }
+            | Command::MailboxDelete { mailbox: names, .. } => {
+                names.as_slice().iter().all(|name| is_own(name))
+            }
+            // A move stays within one account.
+            Command::QuotaGet { .. } | Command::Move { .. } => true,
+        };
+
+        let refusal =
+            || AdminError::new(ErrorKind::NotPermitted, "only the operator of the site may do this");
+        is_allowed.then_some(()).ok_or_else(refusal)
+    }
+
+    fn is_own_mailbox(&self, name: &str) -> bool {
+        let acl = &self.context.running.config.acl;
+        let name = self.names.resolve_script_name(name);
+        let mut prefixes = acl.namespace.iter().map(|namespace| &namespace.prefix).chain([&acl.prefix]);
+        !prefixes.any(|prefix| is_within(&name, prefix))
+    }
+
+    async fn reaches_subject(&self, owner: &str, id: &str) -> bool {
+        match Identifier::of_dovecot(id, owner).map(|identifier| identifier.subject) {
+            Ok(AclSubject::User(user)) => self.context.find_within(&self.reach, &user).await.is_ok(),
+            Ok(AclSubject::Owner) => true,
+            Ok(AclSubject::Anyone | AclSubject::Authenticated | AclSubject::Group(_)) | Err(_) => false,
+        }
+    }
+
     async fn run(&self, command: Command) -> Result<Value, AdminError> {
+        self.check_reach(&command).await?;
         match command {
             Command::User { user_mask } => self.users(user_mask).await,
             Command::QuotaGet { user } => {
@@ -218,8 +280,9 @@ impl Call {
             Command::MailboxList { user, mailbox_mask, subscriptions } => {
                 let list =
                     ListMailboxes { patterns: self.local_names(mailbox_mask), subscribed: subscriptions };
-                let listed =
+                let mut listed =
                     self.ask(&user, &with_other_accounts(&self.context.running.config.acl, &list)).await?;
+                listed.retain(|name| self.reach.is_site() || self.is_own_mailbox(name));
                 Ok(to_json(&[MAILBOX], &mailbox_rows(self.names, &list, &listed)))
             }
             Command::MailboxCreate { user, mailbox, subscriptions } => {
@@ -244,7 +307,10 @@ impl Call {
                 .await
             }
             Command::AclGet { user, mailbox } => {
-                let entries = self.ask(&user, &GetAcl { mailbox: self.mailbox(&mailbox)? }).await?;
+                let mut entries = self.ask(&user, &GetAcl { mailbox: self.mailbox(&mailbox)? }).await?;
+                entries.retain(|entry| {
+                    entry.id.split_once("user=").is_none_or(|(_, user)| self.reach.has_name(user))
+                });
                 Ok(to_json(&ACL, &acl_rows(entries)))
             }
             Command::AclSet { user, mailbox, id, right } => {
@@ -276,6 +342,12 @@ impl Call {
             users.extend(LookUpUsers { pattern: pattern.clone() }.run(&self.context).await?.users);
         }
 
+        for name in Vec::from_iter(users.keys().cloned()) {
+            if !self.context.is_within(&self.reach, &name).await? {
+                users.remove(&name);
+            }
+        }
+
         let is_listing = masks.iter().any(|mask| is_pattern(mask));
         Ok(if is_listing { json!({ "userList": Vec::from_iter(users.into_keys()) }) } else { json!(users) })
     }
@@ -283,6 +355,9 @@ impl Call {
     async fn ask<O: AccountOperation>(&self, user: &str, operation: &O) -> Result<O::Reply, AdminError> {
         if is_pattern(user) {
             return Err(AdminError::usage("name one user"));
+        }
+        if !self.reach.is_site() {
+            self.context.find_within(&self.reach, user).await?;
         }
         self.context.at_owner(&self.context.target(user, O::LOOKUP).await?, operation).await
     }

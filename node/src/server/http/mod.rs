@@ -1,5 +1,5 @@
 //! The HTTP server on `listen.admin_http`: metrics, health checks, the dashboard, the console, the management API and
-//! doveadm's.
+//! doveadm's. [`self_service`] has the part for `listen.jmap`.
 
 pub mod access;
 mod api;
@@ -7,13 +7,16 @@ mod backup_routes;
 mod console;
 mod dashboard;
 mod doveadm;
+mod guard;
 mod helpdesk_routes;
 mod listener;
 mod openapi;
 mod parameters;
+mod redaction;
 mod restore_routes;
 mod route;
 mod routes;
+pub(crate) mod self_service;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,9 +52,9 @@ pub(super) fn routes(startup: Startup, tokens: &Arc<Tokens>) -> Router {
         .route("/healthz", get("ok\n"))
         .route("/readyz", get(ready));
     access::guard(pages.with_state(startup.clone()), Arc::clone(tokens))
-        .route("/console", get(console::page))
+        .route("/console", get(console::console_page))
         .merge(doveadm::routes(startup.clone(), Arc::clone(tokens)))
-        .nest(api::PREFIX, api::routes(startup, Arc::clone(tokens)))
+        .nest(api::PREFIX, api::routes_for_tokens(startup, Arc::clone(tokens)))
 }
 
 async fn metrics(State(startup): State<Startup>, headers: HeaderMap) -> Result<Response, Unavailable> {

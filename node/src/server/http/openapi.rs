@@ -12,7 +12,7 @@ use super::routes::ROUTES;
 const ERRORS: [(&str, &str); 7] = [
     ("400", "The request does not match this description"),
     ("401", "The token is missing or unknown"),
-    ("403", "The token's scope forbids this"),
+    ("403", "The caller's scope or users forbid this"),
     ("404", "There is no such user, mailbox, password or node"),
     (
         "409",

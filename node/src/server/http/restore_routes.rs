@@ -15,6 +15,8 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         post("/restore", "Restore the catalog and all accounts from their backups")
             .handler(Restore::COMMAND, restore),
         post("/accounts/{user}/restore", "Restore an account from its backup")
+            .for_customers()
+            .except_with(&["accept_loss"])
             .for_helpdesk()
             .handler(Restore::COMMAND, restore),
     ]
@@ -26,6 +28,12 @@ struct RestoreParameters {
     at: Option<Moment>,
     /// Only this mailbox, by its name in the backup. It can have * and ?
     mailbox: Option<String>,
+    /// Take mailbox as it is, even if it has * or ?
+    #[serde(default)]
+    exact: bool,
+    /// Restore the mailboxes below it too
+    #[serde(default)]
+    subfolders: bool,
     /// Put the backup's mailboxes below this one
     into: Option<String>,
     /// Restore the mail of the deleted account that had the name
@@ -47,10 +55,19 @@ async fn restore(call: ApiCall, given: RestoreParameters) -> Result<RestoreRepor
         let why = "the help desk may restore only a named mailbox, and not that of a deleted account";
         return Err(AdminError::new(ErrorKind::NotPermitted, why));
     }
+    // The quota does not limit a restore, and each new parent gets all mail again.
+    if call.client.reach.own().is_some() && given.into.is_some() {
+        return Err(AdminError::new(
+            ErrorKind::NotPermitted,
+            "only an administrator may restore into another mailbox",
+        ));
+    }
 
     let options = RestoreOptions {
         at: given.at,
         mailbox: given.mailbox.into_iter().collect(),
+        exact: given.exact,
+        subfolders: given.subfolders,
         into: given.into,
         from: None,
         deleted: given.deleted,

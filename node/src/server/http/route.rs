@@ -24,6 +24,23 @@ pub(super) struct Endpoint {
     pub(super) summary: &'static str,
     /// The scopes other than `admin` that may use it.
     pub(super) scopes: &'static [ApiScope],
+    pub(super) audience: Audience,
+    /// The flags that only the operator may set.
+    pub(super) operators_flags: &'static [&'static str],
+    /// The parameter that names a second user.
+    pub(super) other_user: Option<&'static str>,
+}
+
+/// Who may use a route, besides the operator.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    Nobody,
+    /// Whoever reaches the path's `{user}`.
+    OfAccount,
+    /// Likewise, and a user who has signed in needs no scope for her own account.
+    OfAccountOrItsUser,
+    /// Everybody, because the handler leaves out what is beyond the caller's reach.
+    Filtered,
 }
 
 pub(super) struct ApiRoute {
@@ -47,18 +64,49 @@ pub(super) struct ApiCall {
 }
 
 pub(super) fn get(path: &'static str, summary: &'static str) -> Endpoint {
-    Endpoint { method: "GET", path, summary, scopes: &[ApiScope::Read] }
+    Endpoint { scopes: &[ApiScope::Read], ..Endpoint::new("GET", path, summary) }
 }
 
 pub(super) fn post(path: &'static str, summary: &'static str) -> Endpoint {
-    Endpoint { method: "POST", path, summary, scopes: &[] }
+    Endpoint::new("POST", path, summary)
 }
 
 pub(super) fn delete(path: &'static str, summary: &'static str) -> Endpoint {
-    Endpoint { method: "DELETE", path, summary, scopes: &[] }
+    Endpoint::new("DELETE", path, summary)
 }
 
 impl Endpoint {
+    /// A new route is the operator's alone.
+    fn new(method: &'static str, path: &'static str, summary: &'static str) -> Self {
+        Self {
+            method,
+            path,
+            summary,
+            scopes: &[],
+            audience: Audience::Nobody,
+            operators_flags: &[],
+            other_user: None,
+        }
+    }
+
+    /// Admits a caller who reaches the path's `{user}`.
+    pub(super) fn for_customers(self) -> Self {
+        Self { audience: Audience::OfAccount, ..self }
+    }
+
+    pub(super) fn for_audience(self, audience: Audience) -> Self {
+        Self { audience, ..self }
+    }
+
+    pub(super) fn except_with(self, operators_flags: &'static [&'static str]) -> Self {
+        Self { operators_flags, ..self }
+    }
+
+    /// For a route that takes mail from one name to another. A customer needs both names.
+    pub(super) fn with_other_user(self, parameter: &'static str) -> Self {
+        Self { other_user: Some(parameter), ..self }
+    }
+
     /// Admits the scope `helpdesk` too.
     pub(super) fn for_helpdesk(self) -> Self {
         let scopes: &[_] = if self.scopes.is_empty() {

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::route::{ApiCall, ApiRoute, Page, Paging, delete, get, post};
+use super::route::{ApiCall, ApiRoute, Audience, Page, Paging, delete, get, post};
 use crate::admin::accounts::{AccountEntry, ListAccounts};
 use crate::admin::all_sites::Question;
 use crate::admin::cluster::members::{AddNode, DrainNode, MakeLeader, RemoveNode, UndrainNode};
@@ -23,6 +23,7 @@ use crate::admin::mailboxes::{
 use crate::admin::passwords::{AddPassword, ListPasswords, PasswordEntry, RevokePassword};
 use crate::admin::quota::{GetQuota, RecalcQuota};
 use crate::admin::rename::RenameAccount;
+use crate::admin::secure::SecureAccount;
 use crate::admin::sessions::{KickReply, KickUser, ListSessions, SessionEntry};
 use crate::admin::sites::{
     DemoteSite, GetReplicationStatus, NodePeers, PauseReplication, PromoteSite, ResumeReplication,
@@ -31,6 +32,7 @@ use crate::admin::sites::{
 use crate::admin::top::ListBusiest;
 use crate::admin::undelete::UndeleteAccount;
 use crate::admin::undo::UndoRemovals;
+use crate::admin::usage::{Grouping, UsageReport, UsageSum};
 use crate::admin::{AccountOperation as _, AdminError, SiteOperation as _};
 
 pub(super) static ROUTES: LazyLock<Vec<ApiRoute>> = LazyLock::new(|| {
@@ -69,27 +71,46 @@ fn site_routes() -> Vec<ApiRoute> {
             .site(|OneSite { site }| PromoteSite(RoleChange { site, dry_run: false })),
         post("/replication/{site}/demote", "Return this site to standby")
             .site(|OneSite { site }| DemoteSite(RoleChange { site, dry_run: false })),
+        get("/usage", "Sum up the usage of each domain or quota group")
+            .for_helpdesk()
+            .for_audience(Audience::Filtered)
+            .handler(GetQuota::COMMAND, usage),
         get("/sessions", "List the sessions on all nodes")
+            .for_audience(Audience::Filtered)
             .for_helpdesk()
             .handler(ListSessions::COMMAND, sessions),
         get("/top", "Get the busiest and the stuck accounts")
             .for_helpdesk()
             .site(|NoParameters {}| ListBusiest),
         get("/holds", "List the legal holds").handler(ListHolds::COMMAND, holds),
-        get("/accounts", "List the accounts").for_helpdesk().handler(ListAccounts::COMMAND, accounts),
+        get("/accounts", "List the accounts")
+            .for_helpdesk()
+            .for_audience(Audience::Filtered)
+            .handler(ListAccounts::COMMAND, accounts),
     ]
 }
 
 fn account_routes() -> Vec<ApiRoute> {
     vec![
-        get("/accounts/{user}", "Get an account").for_helpdesk().handler(ListAccounts::COMMAND, account),
+        get("/accounts/{user}", "Get an account")
+            .for_customers()
+            .for_helpdesk()
+            .handler(ListAccounts::COMMAND, account),
         delete("/accounts/{user}", "Delete an account's mail at all sites; the user database is not changed")
+            .for_customers()
+            .except_with(&["now"])
             .account(|delete: DeleteAccount| Ok(delete)),
         post("/accounts/{user}/undelete-account", "Bring a deleted account back at all sites")
+            .for_customers()
+            .except_with(&["accept_loss"])
             .account(|undelete: UndeleteAccount| Ok(undelete)),
         post("/accounts/{user}/merge", "Move an account's mail into another account, and delete it")
+            .for_customers()
+            .with_other_user("into")
             .account(|merge: MergeAccount| Ok(merge)),
         post("/accounts/{user}/rename", "Give an account to another user name")
+            .for_customers()
+            .with_other_user("new_name")
             .account(|rename: RenameAccount| Ok(rename)),
         get("/accounts/{user}/loss", "Report the acknowledged data that an account has lost")
             .account(|NoParameters {}| Ok(ReportLoss)),
@@ -101,37 +122,62 @@ fn account_routes() -> Vec<ApiRoute> {
         )
         .account(|NoParameters {}| Ok(MarkRestored)),
         post("/accounts/{user}/kick", "Disconnect a user's sessions")
+            .for_customers()
             .for_helpdesk()
             .handler(KickUser::COMMAND, kick),
+        post(
+            "/accounts/{user}/secure",
+            "End the sessions, revoke all app passwords and stop a forwarding script",
+        )
+        .for_customers()
+        .for_helpdesk()
+        .account(|NoParameters {}| Ok(SecureAccount)),
         get("/accounts/{user}/quota", "Get the usage and limits")
+            .for_customers()
             .for_helpdesk()
             .account(|NoParameters {}| Ok(GetQuota)),
         post("/accounts/{user}/quota/recalc", "Rescan the account and get its usage")
+            .for_customers()
             .account(|NoParameters {}| Ok(RecalcQuota)),
         get("/accounts/{user}/mailboxes", "List the mailboxes")
+            .for_customers()
             .for_helpdesk()
             .handler(GetMailboxStatus::COMMAND, mailboxes),
-        post("/accounts/{user}/mailboxes", "Create and subscribe to a mailbox").account(create_mailbox),
-        delete("/accounts/{user}/mailboxes/{name}", "Delete a mailbox").account(|OneMailbox { name }| {
-            Ok(DeleteMailboxes { names: vec![parse_name(&name)?], ..Default::default() })
-        }),
-        post("/accounts/{user}/mailboxes/{name}/rename", "Rename a mailbox").account(rename_mailbox),
+        post("/accounts/{user}/mailboxes", "Create and subscribe to a mailbox")
+            .for_customers()
+            .account(create_mailbox),
+        delete("/accounts/{user}/mailboxes/{name}", "Delete a mailbox").for_customers().account(
+            |OneMailbox { name }| {
+                Ok(DeleteMailboxes { names: vec![parse_name(&name)?], ..Default::default() })
+            },
+        ),
+        post("/accounts/{user}/mailboxes/{name}/rename", "Rename a mailbox")
+            .for_customers()
+            .account(rename_mailbox),
         post("/accounts/{user}/undelete-mailbox", "Restore a deleted mailbox")
+            .for_customers()
             .for_helpdesk()
             .account(|OneMailbox { name }| Ok(UndeleteMailbox { wanted: name, new_name: None })),
         post("/accounts/{user}/undo", "Bring back the mail that was removed since a time")
+            .for_customers()
+            .except_with(&["include_operator"])
             .for_helpdesk()
             .account(|undo: UndoRemovals| Ok(undo)),
         post("/accounts/{user}/subscriptions", "Subscribe to a mailbox")
+            .for_customers()
             .account(|OneMailbox { name }| Ok(SubscribeMailboxes { names: vec![parse_name(&name)?] })),
         delete("/accounts/{user}/subscriptions/{name}", "Unsubscribe from a mailbox")
+            .for_customers()
             .account(|OneMailbox { name }| Ok(UnsubscribeMailboxes { names: vec![parse_name(&name)?] })),
         get("/accounts/{user}/passwords", "List the app passwords")
+            .for_customers()
             .for_helpdesk()
             .handler(ListPasswords::COMMAND, passwords),
         post("/accounts/{user}/passwords", "Create an app password, which is shown only once")
+            .for_audience(Audience::OfAccountOrItsUser)
             .account(add_password),
         delete("/accounts/{user}/passwords/{label}", "Revoke an app password")
+            .for_customers()
             .for_helpdesk()
             .account(|revoke: RevokePassword| Ok(revoke)),
         post("/accounts/{user}/hold", "Set a legal hold").account(|set: SetHold| Ok(set)),
@@ -187,11 +233,13 @@ struct SessionFilter {
 
 async fn sessions(call: ApiCall, filter: SessionFilter) -> Result<Page<SessionEntry>, AdminError> {
     let list = ListSessions { pattern: filter.pattern };
-    let sessions = if call.context.covers_peers(filter.all_sites) {
+    let mut sessions = if call.context.covers_peers(filter.all_sites) {
         Question::Sessions(list).put_to_all(&call.context).await?.sessions
     } else {
         list.run(&call.context).await?
     };
+    let reach = &call.client.reach;
+    sessions.retain(|entry| entry.user.as_ref().map_or(reach.is_site(), |user| reach.has_name(user)));
 
     let key = |entry: &SessionEntry| {
         format!("{}-{}{}", entry.node, entry.session, entry.site.as_deref().unwrap_or_default())
@@ -206,7 +254,25 @@ async fn holds(call: ApiCall, paging: Paging) -> Result<Page<LegalHold>, AdminEr
 async fn accounts(call: ApiCall, paging: Paging) -> Result<Page<AccountEntry>, AdminError> {
     // One more item shows whether another page follows.
     let list = ListAccounts { user: None, after: paging.after.clone(), limit: Some(paging.limit() + 1) };
-    Ok(call.page(&paging, list.run(&call.context).await?, |entry| entry.user.clone()))
+    Ok(call.page(&paging, list.within(&call.context, &call.client.reach).await?, |entry| entry.user.clone()))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct UsageQuery {
+    /// domain or group
+    #[schemars(with = "String", regex(pattern = "^(domain|group)$"))]
+    by: Grouping,
+    #[serde(flatten)]
+    paging: Paging,
+}
+
+async fn usage(call: ApiCall, query: UsageQuery) -> Result<Page<UsageSum>, AdminError> {
+    let UsageReport { sums, failure } =
+        crate::admin::usage::report(&call.context, query.by, &call.client.reach).await?;
+    if let Some(failure) = failure {
+        call.context.warn(failure).await?;
+    }
+    Ok(call.page(&query.paging, sums, |sum| sum.name.clone()))
 }
 
 async fn account(call: ApiCall, _: NoParameters) -> Result<AccountEntry, AdminError> {
@@ -228,7 +294,12 @@ async fn kick(call: ApiCall, scope: KickScope) -> Result<KickReply, AdminError> 
         kick.run(&call.context).await?
     };
     if !reply.is_complete() {
-        return Err(AdminError::try_again(call.context.warnings()));
+        let noun = if reply.kicked == 1 { "session" } else { "sessions" };
+        return Err(AdminError::try_again(format!(
+            "Ended {} {noun}; {}",
+            reply.kicked,
+            call.context.warnings()
+        )));
     }
     Ok(reply)
 }

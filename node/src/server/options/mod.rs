@@ -100,6 +100,7 @@ pub fn tls(config: &Config, host: &str) -> tls::Options {
     tls::Options {
         default: default.map(|(certificate, key)| files(certificate, key)),
         named: named.collect(),
+        directory: config.tls.directory.clone(),
         tls_1_2: config.tls.min_version == config::TlsVersion::V12,
         own_names: vec![host.to_owned(), "localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()],
     }

@@ -34,7 +34,7 @@ use crate::settings::taken::TakenSettings;
 use crate::telemetry::logging;
 
 /// The limit on the files that root hands over, as JSON.
-pub(crate) const HANDED_BYTES_MAX: u32 = 64 << 20;
+pub(crate) const HANDED_BYTES_MAX: u32 = 256 << 20;
 
 /// The keys that changed in a reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -199,7 +199,8 @@ impl Loaded {
         applied.retain(|key| !is_below(key, "api.tokens") && !is_certificate(key));
 
         running.keys.renew(self.renewals);
-        if self.has_new_certificate {
+        let certificates = options::tls(&self.live, &running.name);
+        if running.monitoring.certificates.reload(&certificates) || self.has_new_certificate {
             applied.push("tls".to_owned());
         }
         if self.tokens.is_some_and(|tokens| running.monitoring.tokens.replace(tokens)) {
@@ -230,17 +231,15 @@ impl Loaded {
     }
 }
 
-/// Returns whether a certificate for clients is among the renewals. Fails if it cannot be used.
+/// Returns whether the default certificate for clients is among the renewals. Fails if it cannot be used.
 pub(crate) fn check_renewed_certificates(
     config: &Config,
     renewals: &Copies,
-    keys: &Arc<KeyFiles>,
+    keys: &KeyFiles,
 ) -> Result<bool> {
-    let is_renewed =
-        config.named_files().iter().any(|file| is_below(file.key, "tls") && renewals.has(file.path));
-    if is_renewed {
-        let certificates = options::tls(config, &options::node_name(config));
-        tls::acceptor(&certificates, Arc::new(DiskFs::new()), Arc::clone(keys))?;
+    let default = options::tls(config, &options::node_name(config)).default;
+    match default.filter(|files| renewals.has(&files.certificate) || renewals.has(&files.key)) {
+        Some(files) => tls::read_pair(&DiskFs::new(), keys, &files).map(|_| true),
+        None => Ok(false),
     }
-    Ok(is_renewed)
 }

@@ -25,7 +25,9 @@ use tokio::sync::mpsc;
 use super::reload::{HANDED_BYTES_MAX, Reloaded, check_renewed_certificates};
 use crate::frontend::edge_protocol::{receive, receive_up_to, send};
 use crate::frontend::key_files::{Copies, KeyFiles};
+use crate::frontend::tls;
 use crate::sandbox::Confinement;
+use crate::server::options;
 
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -98,6 +100,7 @@ pub(crate) fn reload_with(
     config_file: &Path,
     keys: &KeyFiles,
     handed: &Copies,
+    certificates: Option<&tls::Resolver>,
     apply: impl FnOnce(Config, &KeyFiles) -> anyhow::Result<()>,
 ) -> ReloadOutcome {
     let reload = || {
@@ -107,16 +110,18 @@ pub(crate) fn reload_with(
         let renewed = Arc::new(keys.with(&renewals));
 
         let mut applied = vec!["cluster.member".to_owned(), "cluster.tls".to_owned()];
-        if check_renewed_certificates(&config, &renewals, &renewed)? {
-            applied.push("tls".to_owned());
-        }
+        let has_new_default = check_renewed_certificates(&config, &renewals, &renewed)?;
+        let options = options::tls(&config, &options::node_name(&config));
         let stale_files = renewed.stale(&config, handed);
         stale_files.iter().for_each(|file| tracing::warn!("{file}"));
         apply(config, &renewed)?;
 
         keys.renew(renewals);
+        if certificates.is_some_and(|certificates| certificates.reload(&options)) || has_new_default {
+            applied.push("tls".to_owned());
+        }
         tracing::info!(
-            "configuration reloaded: cluster.member and cluster.tls apply, and other keys need a restart"
+            "configuration reloaded: cluster.member and the certificates apply, and other keys need a restart"
         );
         anyhow::Ok(Reloaded { applied, needs_restart: Vec::new(), stale_files })
     };

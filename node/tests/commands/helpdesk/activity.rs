@@ -43,7 +43,20 @@ fn any_node_tells_why_a_login_failed_and_where_a_message_went() {
 
     let all = activity(&first, ADA);
     let kinds: Vec<&str> = all.iter().rev().map(|one| one["kind"].as_str().unwrap()).collect();
-    assert_eq!(kinds, ["delivery", "delivery", "login", "move", "expunge", "login_refused"], "{all:?}");
+    assert_eq!(
+        kinds,
+        [
+            "script_changed",
+            "script_changed",
+            "delivery",
+            "delivery",
+            "login",
+            "move",
+            "expunge",
+            "login_refused"
+        ],
+        "{all:?}"
+    );
     assert!(all[0]["why"].as_str().unwrap().contains("wrong password") && all[0]["node"] == 2);
     assert_eq!([&all[2]["mailbox"], &all[2]["to"], &all[2]["remote"]], ["INBOX", "Old", "127.0.0.1"]);
     assert_eq!([&all[1]["messages"], &all[2]["messages"]], [1, 1]);
@@ -88,7 +101,7 @@ fn the_help_desk_may_do_its_tasks_and_nothing_else() {
         }
     }
     allowed.sort_unstable();
-    assert_eq!(allowed, ["kick", "passwords/{label}", "restore", "undelete-mailbox", "undo"]);
+    assert_eq!(allowed, ["kick", "passwords/{label}", "restore", "secure", "undelete-mailbox", "undo"]);
 
     let activity = format!("GET /accounts/{ADA}/activity");
     assert_eq!(["read", "helpdesk", "admin"].map(|scope| status(scope, &activity, "")), [403, 200, 200]);

@@ -13,20 +13,20 @@ use crate::fixtures::old_server::has_tool;
 
 const FLAGS: &str = "--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking \
     --disable-component-update --disable-sync --no-proxy-server --remote-debugging-pipe --lang=en-GB";
-const TABS_MAX: usize = 80;
+const KEYS_MAX: usize = 80;
 
-pub(super) struct Browser {
+pub(crate) struct Browser {
     process: Child,
     replies: BufReader<ChildStdout>,
     session: Value,
     calls: u64,
     /// What the browser has reported without being asked.
-    pub(super) events: Vec<Value>,
+    pub(crate) events: Vec<Value>,
     _profile: TempDir,
 }
 
 impl Browser {
-    pub(super) fn start() -> Option<Self> {
+    pub(crate) fn start() -> Option<Self> {
         if !has_tool("/usr/bin/chromium") {
             return None;
         }
@@ -74,7 +74,7 @@ impl Browser {
         }
     }
 
-    pub(super) fn resize(&mut self, width: u32, scheme: &str) {
+    pub(crate) fn resize(&mut self, width: u32, scheme: &str) {
         let metrics = json!({ "width": width, "height": 700, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", metrics);
         self.call(
@@ -83,18 +83,18 @@ impl Browser {
         );
     }
 
-    pub(super) fn open(&mut self, url: &str) {
+    pub(crate) fn open(&mut self, url: &str) {
         self.call("Page.navigate", json!({ "url": url }));
     }
 
-    pub(super) fn evaluate(&mut self, expression: &str) -> Value {
+    pub(crate) fn evaluate(&mut self, expression: &str) -> Value {
         let parameters = json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
         self.call("Runtime.evaluate", parameters)["result"]["value"].take()
     }
 
     /// Waits until the page has loaded and shows this text. Returns all its text.
     #[track_caller]
-    pub(super) fn sees(&mut self, wanted: &str) -> String {
+    pub(crate) fn sees(&mut self, wanted: &str) -> String {
         let mut text = String::new();
         let found = testkit::wait::until(TIMEOUT, || {
             let shown =
@@ -106,14 +106,16 @@ impl Browser {
         text
     }
 
-    pub(super) fn errors(&self) -> Vec<&Value> {
+    pub(crate) fn errors(&self) -> Vec<&Value> {
         self.events.iter().filter(|event| event["method"] == "Runtime.exceptionThrown").collect()
     }
 
-    pub(super) fn press(&mut self, key: &str) {
+    pub(crate) fn press(&mut self, key: &str) {
         let (code, text) = match key {
             "Enter" => (13, "\r"),
             "Escape" => (27, ""),
+            "Home" => (36, ""),
+            "ArrowDown" => (40, ""),
             _ => (9, ""),
         };
         for kind in ["keyDown", "keyUp"] {
@@ -127,32 +129,58 @@ impl Browser {
     fn reach(&mut self, name: &str) {
         let focused =
             "(document.activeElement.labels?.[0]?.firstChild ?? document.activeElement).textContent";
-        let is_reached = (0..TABS_MAX).any(|_| {
-            self.evaluate(focused) == name || {
-                self.press("Tab");
-                false
-            }
-        });
-        assert!(is_reached, "the keyboard does not reach {name:?}");
+        self.press_until("Tab", focused, name);
     }
 
     #[track_caller]
-    pub(super) fn activate(&mut self, name: &str) {
+    fn press_until(&mut self, key: &str, expression: &str, wanted: &str) {
+        let is_reached = (0..KEYS_MAX).any(|_| {
+            self.evaluate(expression) == wanted || {
+                self.press(key);
+                false
+            }
+        });
+        assert!(is_reached, "the keyboard does not reach {wanted:?}");
+    }
+
+    #[track_caller]
+    pub(crate) fn activate(&mut self, name: &str) {
         self.reach(name);
         self.press("Enter");
     }
 
-    /// Types into a field, and submits its form.
     #[track_caller]
-    pub(super) fn enter(&mut self, label: &str, text: &str) {
+    pub(crate) fn fill(&mut self, label: &str, text: &str) {
         self.reach(label);
         self.evaluate("document.activeElement.select()");
         self.call("Input.insertText", json!({ "text": text }));
+    }
+
+    /// Types into a field, and submits its form.
+    #[track_caller]
+    pub(crate) fn enter(&mut self, label: &str, text: &str) {
+        self.fill(label, text);
         self.press("Enter");
     }
 
+    /// Steps through a list until this one is chosen.
+    #[track_caller]
+    pub(crate) fn choose(&mut self, label: &str, choice: &str) {
+        self.reach(label);
+        self.press("Home");
+        self.press_until("ArrowDown", "document.activeElement.selectedOptions[0].text", choice);
+    }
+
+    /// The page says what will happen before anything does.
+    #[track_caller]
+    pub(crate) fn confirm(&mut self, question: &str, verb: &str, outcome: &str) {
+        self.sees(question);
+        self.activate(verb);
+        self.sees(outcome);
+    }
+
     /// Saves the page to the directory in `ROOST_SCREENSHOTS`, if that is set.
-    pub(super) fn screenshot(&mut self, name: &str) {
+    pub(crate) fn screenshot(&mut self, name: &str) {
         let Some(directory) = std::env::var_os("ROOST_SCREENSHOTS").map(PathBuf::from) else { return };
         let clip = self.evaluate(
             "({ x: 0, y: 0, scale: 1, width: innerWidth, height: document.documentElement.scrollHeight })",

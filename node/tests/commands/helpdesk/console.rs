@@ -14,14 +14,6 @@ fn sign_in(browser: &mut Browser, machine: &Machine, scope: &str) {
     browser.sees("Find a user");
 }
 
-/// The page says what will happen before anything does.
-#[track_caller]
-fn confirm(browser: &mut Browser, question: &str, verb: &str, outcome: &str) {
-    browser.sees(question);
-    browser.activate(verb);
-    browser.sees(outcome);
-}
-
 /// A site with a peer, where `user` has a filter, an app password, a backup, and mail in `folder`.
 fn prepare(user: &str, folder: &str) -> [Machine; 2] {
     let machine = Machine::initialized(None);
@@ -78,7 +70,7 @@ fn do_all_tasks(user: &str, folder: &str, picture: &str) {
     let page = browser.sees("Recent logins");
     for fact in [
         "of 20.0 KiB",
-        "Node 1",
+        "Node a1",
         "Site b",
         "2 messages in",
         "wrong password",
@@ -99,18 +91,19 @@ fn do_all_tasks(user: &str, folder: &str, picture: &str) {
     let count = |mailbox| machine.roost_words(&["search", user, "mailbox", mailbox]).ok().lines().count();
     assert_eq!(count("INBOX"), 0, "Enter cancels");
     browser.activate("Undo deletions");
-    confirm(&mut browser, "Bring back 1 message", "Bring back", "Brought back 1 message");
+    browser.confirm("Bring back 1 message", "Bring back", "Brought back 1 message");
 
     empty(folder);
-    browser.enter("Folder", folder);
-    confirm(&mut browser, "This adds 1 missing message", "Restore", "Restored 1 message");
+    browser.choose("Folder", &format!("{folder} (1)"));
+    browser.activate("Restore folder");
+    browser.confirm("This adds 1 missing message", "Restore", "Restored 1 message");
     assert_eq!([count("INBOX"), count(folder)], [1, 1]);
 
     browser.activate("Revoke");
-    confirm(&mut browser, &format!("Revoke the app password {folder}?"), "Revoke", "Revoked");
+    browser.confirm(&format!("Revoke the app password {folder}?"), "Revoke", "Revoked");
     assert_eq!(machine.roost_words(&["password", "list", user, "--json"]).json(), serde_json::json!([]));
     browser.activate("End sessions");
-    confirm(&mut browser, &format!("End all sessions of {user}?"), "End sessions", "Ended 1 session");
+    browser.confirm(&format!("End all sessions of {user}?"), "End sessions", "Ended 1 session");
     imap.read_until("* BYE");
 
     let audit = std::fs::read_to_string(machine.path("state/audit.jsonl")).unwrap();
@@ -179,18 +172,18 @@ fn an_administrator_drains_pauses_and_promotes_and_the_help_desk_cannot() {
     browser.screenshot("site");
 
     browser.activate("Drain");
-    confirm(&mut browser, "Drain node 1?", "Drain", "the site has no spare vote");
+    browser.confirm("Drain node a1?", "Drain", "the site has no spare vote");
     eventually("the node is drained", || (first.nodes()[0]["buckets"] == 0).then_some(()));
     browser.activate("Pause");
-    confirm(&mut browser, "Pause replication with site b?", "Pause", "site b is paused");
+    browser.confirm("Pause replication with site b?", "Pause", "site b is paused");
     browser.activate("Resume");
-    confirm(&mut browser, "Resume replication with site b?", "Resume", "site b is resumed");
+    browser.confirm("Resume replication with site b?", "Resume", "site b is resumed");
 
     sign_in(&mut browser, &standby, "admin");
     browser.activate("Site");
     browser.sees("Promote");
     browser.activate("Promote");
-    confirm(&mut browser, "Promote site b?", "Promote", "Site b serves users now");
+    browser.confirm("Promote site b?", "Promote", "Site b serves users now");
     eventually("it takes mail", || standby.accepts(ADA, "promoted").then_some(()));
 }
 
@@ -220,4 +213,68 @@ fn another_sites_page_cannot_act_through_the_console() {
 
     let page = testkit::http::get(machine.http, "/console", None, crate::fixtures::node::TIMEOUT).unwrap();
     assert!(page.contains("frame-ancestors 'none'") && !page.to_lowercase().contains("set-cookie"));
+}
+
+#[test]
+fn the_site_page_follows_the_site_and_says_when_it_is_stale() {
+    let Some(mut browser) = Browser::start() else { return };
+    let mut first = Machine::initialized(None);
+    with_tokens(&first);
+    first.start();
+    let [mut second, _third] = ["node"; 2].map(|role| first.invite(role));
+    let mut peer = first.invite("site b");
+    sign_in(&mut browser, &first, "admin");
+    browser.activate("Site");
+    browser.sees("All is well");
+
+    second.kill();
+    peer.kill();
+    browser.sees("a2 is down since");
+    assert!(!browser.sees("b is cut off since").contains("All is well"));
+    browser.resize(375, "light");
+    browser.screenshot("site-phone");
+    assert_eq!(browser.evaluate("document.documentElement.scrollWidth <= innerWidth"), true);
+
+    first.kill();
+    assert!(!browser.sees("This page is stale").contains("Sign in"));
+}
+
+#[test]
+fn the_console_names_a_site_that_an_action_has_not_reached() {
+    let Some(mut browser) = Browser::start() else { return };
+    let [machine, mut peer] = prepare(ADA, "Invoices");
+    let mut imap = machine.log_in(ADA, "secret");
+    sign_in(&mut browser, &machine, "helpdesk");
+    machine.roost("replication pause b").ok();
+    browser.open(&format!("http://{}/console#user={ADA}", machine.http));
+    browser.sees("App passwords");
+    browser.activate("Revoke");
+    browser.confirm("Revoke the app password", "Revoke", "Site b still accepts it");
+
+    peer.kill();
+    browser.activate("End sessions");
+    browser.confirm("End all sessions", "End sessions", "Ended 1 session; site b did not answer");
+    imap.read_until("* BYE");
+}
+
+#[test]
+fn a_refusal_among_many_logins_can_be_found() {
+    let Some(mut browser) = Browser::start() else { return };
+    let machine = Machine::initialized(None);
+    with_tokens(&machine);
+    let machine = machine.started();
+    connect_tcp(machine.imap).request(&format!("a LOGIN {ADA} wrong"), "a NO");
+    (0..21).for_each(|_| drop(machine.log_in(ADA, "secret")));
+
+    browser.open(&format!("http://{}/console#user={ADA}", machine.http));
+    browser.sees("Sign in");
+    browser.enter("API token", "\u{201c}helpdesk-token");
+    browser.sees("This token is not valid");
+    browser.enter("API token", "helpdesk-token");
+    assert!(!browser.sees("Show more").contains("Refused"));
+
+    browser.activate("Show more");
+    browser.sees("Refused: wrong password");
+    browser.choose("Show", "only those that were refused");
+    assert!(!browser.sees("Refused: wrong password").contains("Password accepted"));
 }

@@ -1,8 +1,9 @@
 //! The record of recent activity, the help desk's scope in the API, and the console.
 
 mod activity;
-mod browser;
+pub(crate) mod browser;
 mod console;
+mod incidents;
 
 use serde_json::Value;
 

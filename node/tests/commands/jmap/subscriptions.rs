@@ -202,6 +202,16 @@ fn the_clients_site_pushes_what_it_gets_after_a_cut_and_the_other_site_ends_no_s
 }
 
 #[test]
+fn securing_an_account_removes_its_subscriptions() {
+    let service = PushService::start();
+    let server = service.start_node(LOOPBACK);
+    service.subscribe(&mut server.ada(), "intruder");
+
+    assert_eq!(server.node.roost(&["account", "secure", ADA, "--json"]).json()["push_subscriptions"], 1);
+    assert_eq!(count(&mut server.ada()), 0);
+}
+
+#[test]
 fn a_push_service_that_hangs_or_asks_for_a_pause_delays_only_its_own_subscription() {
     let service = PushService::start();
     let server = service.start_node(LOOPBACK);

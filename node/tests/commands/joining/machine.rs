@@ -121,6 +121,13 @@ impl Machine {
         std::fs::write(self.config(), format!("{}\n{sections}\n", self.config_text())).unwrap();
     }
 
+    /// Sets these keys in the node's file, whether or not it has them or their sections.
+    pub(crate) fn set(&self, keys: &str) {
+        let mut config: toml::Table = self.config_text().parse().unwrap();
+        roost::settings::keys::overlay(&mut config, &keys.parse().unwrap());
+        std::fs::write(self.config(), config.to_string()).unwrap();
+    }
+
     /// Writes a file that the node may read, and returns its path.
     pub(crate) fn write(&self, name: &str, text: impl AsRef<[u8]>) -> String {
         let path = self.path(name);

@@ -141,7 +141,8 @@ fn the_alerts_and_the_grafana_panels_are_valid_and_use_existing_metrics() {
 #[ignore = "qualify: it needs TypeScript and oxlint"]
 fn the_scripts_of_the_dashboard_and_the_console_pass_their_checks() {
     let Some(packages) = installed("javascript") else { return };
-    let console = ["page", "api", "user", "site", "main"].map(|name| format!("console/{name}.js"));
+    let console = ["page", "api", "activity", "access", "recovery", "user", "site", "main"]
+        .map(|name| format!("console/{name}.js"));
     // The console's files are one script, and the linter sees one at a time.
     let whole = tempfile::Builder::new().suffix(".js").tempfile().unwrap();
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/server/http");

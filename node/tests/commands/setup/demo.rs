@@ -224,6 +224,8 @@ fn the_demo_prints_its_addresses_and_credentials() {
         "password",
         "demo.json",
         "/console and sign in with",
+        "/account and sign in as a user",
+        "alan@example.com",
         "b replication pause a",
     ] {
         assert!(text.contains(output), "{output} in\n{text}");

@@ -167,7 +167,7 @@ impl Owner {
     /// A quota also needs the folders whose size is unknown.
     fn adopt_named(&mut self, now: Now, name: Option<&MailboxName>) {
         let named = name.and_then(|name| Some(self.image.view_builder.named(&self.image.state, name)?.id));
-        let has_quota = self.setup.quota.current().bytes.is_some();
+        let has_quota = self.setup.quota.current().limits_bytes();
         let needed = self.adoption.waiting.folders.iter().filter_map(|(id, folder)| {
             (Some(*id) == named || has_quota && !folder.has_known_size).then_some(*id)
         });

@@ -7,7 +7,7 @@ use model::{Flag, MailboxId, MailboxName};
 use crate::api::{Change, Refused, Request, Scan};
 use crate::owner::ops::append::keywords;
 use crate::owner::{Now, Owner};
-use crate::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount};
+use crate::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount, QuotaRoot};
 
 /// The state numbers every keyword that it has seen, and keeps the number when no message has the keyword any more.
 const KEYWORDS_EVER_MAX: u64 = 100_000;
@@ -45,7 +45,7 @@ impl Owner {
         }
 
         let name = if quota.mailboxes.is_empty() { None } else { builder.name_of(state, to) };
-        quota.check(name.as_ref(), used, more, is_delivered)
+        quota.check(name.as_ref(), self.setup.quota.roots(used), more, is_delivered)
     }
 
     /// Whether the quota would refuse new mail, although another program may have removed files since the last scan.
@@ -132,11 +132,11 @@ impl Owner {
 }
 
 impl Quota {
-    /// Checks that `more` may be added to the mailbox `to`.
+    /// Checks that `more` may be added to the mailbox `to`, under each of the roots.
     pub fn check(
         &self,
         to: Option<&MailboxName>,
-        used: QuotaAmount,
+        roots: impl IntoIterator<Item = QuotaRoot>,
         more: QuotaAmount,
         is_delivered: bool,
     ) -> Result<(), Refused> {
@@ -156,7 +156,15 @@ impl Quota {
             Ok(())
         };
 
-        check("bytes", used.bytes, more.bytes, self.bytes, extra.bytes, self.grace_bytes)?;
-        check("messages", used.messages, more.messages, self.messages, extra.messages, 0)
+        for QuotaRoot { group, used, bytes, messages, grace_bytes } in roots {
+            let [of_bytes, of_messages] = if group.is_some() {
+                ["bytes of the group", "messages of the group"]
+            } else {
+                ["bytes", "messages"]
+            };
+            check(of_bytes, used.bytes, more.bytes, bytes, extra.bytes, grace_bytes)?;
+            check(of_messages, used.messages, more.messages, messages, extra.messages, 0)?;
+        }
+        Ok(())
     }
 }

@@ -24,6 +24,7 @@ use super::owners::{FileOwners, Owner};
 use super::resolve::{KEPT_HOMES, Resolver};
 use super::{AccountLocation, Homes};
 use crate::accounts::error::AccountError;
+use crate::accounts::quota::ledger::UsageLedger;
 use crate::accounts::share_index::ShareIndex;
 use crate::volume::site_volumes::SiteVolumes;
 
@@ -39,6 +40,7 @@ pub struct AccountDirectory {
     /// Change it with [`Self::commit`].
     pub catalog: Catalog,
     pub shares: ShareIndex,
+    pub usage: Arc<UsageLedger>,
     pub loads: HomeLoads,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
@@ -66,6 +68,7 @@ impl AccountDirectory {
         Ok(Self {
             catalog,
             shares: ShareIndex::open(Arc::clone(&fs), root)?,
+            usage: Arc::new(UsageLedger::open(Arc::clone(&fs), root)?),
             loads: HomeLoads::default(),
             alternative: config.mail.alternative_volume().cloned(),
             has_backups: config.backup.to.is_some(),

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use account::api::AccountResponse;
-use account::snapshot::quota::QuotaAmount;
+use account::snapshot::quota::QuotaRoot;
 use account::{MailboxView, Maintenance, Owner, Refused, Request, Snapshot};
 use config::EventKind;
 use model::{EntryId, Uid};
 use serde_json::json;
 
 use super::pushes::PendingPush;
-use crate::accounts::quota::reports::has_reached;
+use crate::accounts::quota::reports::crossed_root;
 use crate::accounts::{Account, now};
 use crate::integrations::events::MessageChanges;
 
@@ -188,16 +188,19 @@ impl Account {
     }
 
     fn announce_quota(&self, snapshots: [&Snapshot; 2], answers: &Answers) {
-        let quota = self.quota.limits.current();
-        let events = &self.shared.events;
-        let [before, used] = snapshots.map(|snapshot| quota.used(snapshot));
-        let publish = |percent: u32, below: bool| {
-            events.publish(EventKind::Quota, &self.user, || {
-                json!({
+        let limits = &self.quota.limits;
+        let [before, used] = snapshots.map(|snapshot| limits.current().used(snapshot));
+        let publish = |root: QuotaRoot, percent: u32, below: bool| {
+            self.shared.events.publish(EventKind::Quota, &self.user, || {
+                let mut details = json!({
                     "percent": percent, "below": below,
-                    "bytes": used.bytes, "bytes_limit": quota.bytes,
-                    "messages": used.messages, "messages_limit": quota.messages,
-                })
+                    "bytes": root.used.bytes, "bytes_limit": root.bytes,
+                    "messages": root.used.messages, "messages_limit": root.messages,
+                });
+                if let Some(group) = &root.group {
+                    details["group"] = json!(group);
+                }
+                details
             })
         };
 
@@ -208,27 +211,30 @@ impl Account {
             .flat_map(|reports| &reports.warnings)
             .filter(|warning| warning.below || warning.percent != 100);
         for warning in warnings {
-            if [before, used].map(|used| has_reached(warning, &quota, used))
-                == [warning.below, !warning.below]
-            {
-                publish(warning.percent, warning.below);
+            if let Some(root) = crossed_root(warning, limits, before, used) {
+                publish(root, warning.percent, warning.below);
             }
         }
 
-        let is_at_limit = |used: QuotaAmount| {
-            quota.bytes.is_some_and(|limit| used.bytes >= limit)
-                || quota.messages.is_some_and(|limit| used.messages >= limit)
-        };
+        let is_at_limit = |used| limits.roots(used).any(|root| fullness(&root) >= 1.0);
         let is_refused = answers.iter().any(|answer| matches!(answer, Err(Refused::OverQuota { .. })));
         if used.bytes < before.bytes {
             self.announcements.is_full.store(false, Ordering::Relaxed);
         }
         if (is_refused || (is_at_limit(used) && !is_at_limit(before)))
             && !self.announcements.is_full.swap(true, Ordering::Relaxed)
+            && let Some(fullest) =
+                limits.roots(used).max_by(|one, other| fullness(one).total_cmp(&fullness(other)))
         {
-            publish(100, false);
+            publish(fullest, 100, false);
         }
     }
+}
+
+/// The used share of the root's tighter limit.
+fn fullness(root: &QuotaRoot) -> f64 {
+    let share = |used: u64, limit: Option<u64>| limit.map_or(0.0, |limit| used as f64 / limit as f64);
+    share(root.used.bytes, root.bytes).max(share(root.used.messages, root.messages))
 }
 
 /// A message also differs between two views when only its place in the store has changed.

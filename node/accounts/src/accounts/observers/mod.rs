@@ -6,7 +6,7 @@ pub(super) mod attention;
 mod heal_metrics;
 pub(super) mod listed_hold;
 pub mod pushes;
-pub mod removals;
+pub mod recorded_changes;
 mod replication_events;
 pub mod revocations;
 pub mod text_index;

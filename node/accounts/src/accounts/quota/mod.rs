@@ -7,23 +7,29 @@
 //! - The user database is read on every login, delivery or command for the account. The result applies from
 //!   the next message, in all sessions.
 
+pub mod ledger;
 pub mod reports;
 mod rule;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use account::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount, QuotaLimits};
+use account::snapshot::quota::{GroupQuota, MailboxAllowance, Quota, QuotaAmount, QuotaLimits};
 use config::Config;
-use model::MailboxName;
+use model::user_pattern::ascii_domain;
+use model::{AccountId, MailboxName};
 use parking_lot::Mutex;
 use store::dovecot::MaildirQuota;
 
 use crate::accounts::Account;
+use ledger::{RestOfGroup, UsageLedger};
 use rule::{Limit, QuotaValue, Rule};
 
 /// Optional prefix of user database fields.
 const PREFIX: &str = "userdb_";
+const GROUP: &str = "quota_group";
+const GROUP_RULE: &str = "quota_group_rule";
 /// Maximum rules per user: `quota_rule`, `quota_rule2` and so on.
 const RULES_MAX: usize = 100;
 
@@ -34,15 +40,29 @@ pub struct Quotas {
     grace_bytes: Option<u64>,
     /// `quota.rules`, under the names of the fields that override them.
     rules: BTreeMap<String, String>,
+    /// `quota.group_rule_field`.
+    group_rule_field: String,
 }
 
 /// One account's limits.
-#[derive(Default)]
 pub struct AccountQuota {
     pub limits: Arc<QuotaLimits>,
+    /// False until the limits are the user's.
+    is_applied: AtomicBool,
     /// The rule errors that were last logged.
     logged_errors: Mutex<Vec<String>>,
     reported: Mutex<Option<(QuotaAmount, MaildirQuota)>>,
+}
+
+impl AccountQuota {
+    pub(super) fn new(ledger: Arc<UsageLedger>, account: AccountId) -> Self {
+        Self {
+            limits: Arc::new(QuotaLimits::new(Box::new(RestOfGroup { ledger, account }))),
+            is_applied: AtomicBool::new(false),
+            logged_errors: Mutex::default(),
+            reported: Mutex::default(),
+        }
+    }
 }
 
 impl Quotas {
@@ -56,7 +76,13 @@ impl Quotas {
         let name =
             |number: usize| if number == 1 { "quota_rule".to_owned() } else { format!("quota_rule{number}") };
         let rules = (1..).map(name).zip(quota.rules.iter().cloned()).collect();
-        Self { all, grace_percent: quota.grace_percent, grace_bytes: quota.grace.map(|size| size.0), rules }
+        Self {
+            all,
+            grace_percent: quota.grace_percent,
+            grace_bytes: quota.grace.map(|size| size.0),
+            rules,
+            group_rule_field: quota.group_rule_field.clone(),
+        }
     }
 
     /// The errors in `quota.rules`.
@@ -75,9 +101,16 @@ impl Quotas {
         let legacy = account.snapshot().and_then(|snapshot| snapshot.metadata.legacy.quota());
         let own = &account.quota;
         let (quota, errors) = self.resolve(fields, legacy);
-        if *own.limits.current() != quota {
+        let has_changed = *own.limits.current() != quota;
+        if has_changed {
             own.limits.set(quota);
             account.report_usage();
+        }
+
+        let is_first = !own.is_applied.swap(true, Ordering::AcqRel);
+        if has_changed || is_first {
+            // The guard keeps the owner from counting a later snapshot first.
+            account.snapshot.borrow().iter().for_each(|snapshot| account.count_usage(snapshot));
         }
 
         let mut told = own.logged_errors.lock();
@@ -128,7 +161,40 @@ impl Quotas {
         quota.grace_bytes = self.grace(quota.bytes);
         // Per-mailbox percentages depend on the final account limits.
         quota.mailboxes = shares.into_iter().map(|(name, limits)| share(&quota, name, &limits)).collect();
+
+        if let Err(error) = self.join_group(&mut quota, fields) {
+            quota.invalid_rule = Some(error.clone());
+            errors.push(error);
+        }
         (quota, errors)
+    }
+
+    /// A group whose rule is invalid still counts the account.
+    fn join_group(&self, quota: &mut Quota, fields: &BTreeMap<String, String>) -> Result<(), String> {
+        let value = |key: &str| field(fields, key).map(|text| text.trim()).filter(|text| !text.is_empty());
+        let Some(name) = value(GROUP) else { return Ok(()) };
+        let group =
+            quota.group.insert(GroupQuota { name: ascii_domain(name).into(), ..GroupQuota::default() });
+
+        let keys = [self.group_rule_field.as_str(), GROUP_RULE];
+        let Some((key, text)) = keys.into_iter().find_map(|key| Some((key, value(key)?))) else {
+            return Ok(());
+        };
+        let rule = Rule::parse(key, text).map_err(|why| format!("{key}={text}: {why}"))?;
+        if rule.mailbox.is_some() {
+            return Err(format!(
+                "{key}={text}: the rule of a group is for all mailboxes, so write * before the colon"
+            ));
+        }
+
+        let mut shared = Quota::default();
+        for limit in &rule.limits {
+            limit_all(&mut shared, limit);
+        }
+        group.bytes = shared.bytes;
+        group.messages = shared.messages;
+        group.grace_bytes = self.grace(shared.bytes);
+        Ok(())
     }
 }
 
@@ -142,16 +208,17 @@ fn percent(of: u64, percent: u64) -> u64 {
     u64::try_from(part).unwrap_or(u64::MAX)
 }
 
+fn field<'a>(fields: &'a BTreeMap<String, String>, key: &str) -> Option<&'a String> {
+    fields.get(&format!("{PREFIX}{key}")).or_else(|| fields.get(key))
+}
+
 /// A user's quota fields, in the order in which they apply.
 fn quota_fields<'a>(
     fields: &'a BTreeMap<String, String>,
     defaults: &'a BTreeMap<String, String>,
 ) -> Vec<(String, &'a str)> {
     let field = |key: String| {
-        let text = fields
-            .get(&format!("{PREFIX}{key}"))
-            .or_else(|| fields.get(&key))
-            .or_else(|| defaults.get(&key))?;
+        let text = field(fields, &key).or_else(|| defaults.get(&key))?;
         Some((key, text.as_str()))
     };
 
@@ -207,7 +274,13 @@ mod tests {
 
     fn quotas() -> Quotas {
         let all = Quota { bytes: Some(1000), ..Quota::default() };
-        Quotas { all, grace_percent: 10, grace_bytes: None, rules: BTreeMap::new() }
+        Quotas {
+            all,
+            grace_percent: 10,
+            grace_bytes: None,
+            rules: BTreeMap::new(),
+            group_rule_field: "quota2_rule".into(),
+        }
     }
 
     fn limits(text: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
@@ -261,6 +334,28 @@ mod tests {
         assert_eq!(share("Spam"), MailboxAllowance::Exempt);
         assert_eq!(share("Sent"), MailboxAllowance::More(QuotaAmount { bytes: 5, messages: 2 }));
         assert_eq!((quota.bytes, quota.grace_bytes), (Some(100 << 20), 10 << 20));
+    }
+
+    #[test]
+    fn a_group_has_one_name_in_any_spelling_and_the_first_rule_that_is_set() {
+        let group = |text: &[(&str, &str)]| {
+            let (quota, _) = quotas().resolve(&fields(text), None);
+            let group = quota.group.map(|group| (group.name.to_string(), group.bytes));
+            (group, quota.invalid_rule.is_some())
+        };
+        let named = |bytes| Some(("xn--bro-hoa.example".to_owned(), bytes));
+        let name = ("userdb_quota_group", " BÜRO.example ");
+
+        assert_eq!(group(&[name]), (named(None), false));
+        assert_eq!(group(&[name, ("quota_group_rule", "*:storage=5k")]), (named(Some(5120)), false));
+        assert_eq!(
+            group(&[name, ("quota_group_rule", "*:bytes=1"), ("quota2_rule", "*:bytes=2")]).0,
+            named(Some(2))
+        );
+        assert_eq!(group(&[("quota_group", ""), ("quota_group_rule", "*:bytes=1")]), (None, false));
+        for invalid in ["5G", "Trash:bytes=1", "*:bytes=lots"] {
+            assert_eq!(group(&[name, ("quota_group_rule", invalid)]), (named(None), true), "{invalid}");
+        }
     }
 
     #[test]

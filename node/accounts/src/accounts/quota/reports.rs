@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use account::snapshot::quota::{Quota, QuotaAmount};
+use account::snapshot::quota::{QuotaAmount, QuotaLimits, QuotaRoot};
 use auth::Unavailable;
 use config::{QuotaResource, QuotaWarning};
 use nfs_compat::{Fs, IdentityFs};
@@ -97,10 +97,8 @@ impl Account {
             return;
         };
 
-        let quota = self.quota.limits.current();
-        let is_crossed = |warning: &&QuotaWarning| {
-            [before, after].map(|used| has_reached(warning, &quota, used)) == [warning.below, !warning.below]
-        };
+        let is_crossed =
+            |warning: &&QuotaWarning| crossed_root(warning, &self.quota.limits, before, after).is_some();
         if let Some(warning) = reports.warnings.iter().find(is_crossed) {
             tracing::info!(
                 user = self.user,
@@ -117,10 +115,23 @@ impl Account {
     }
 }
 
-pub(in crate::accounts) fn has_reached(warning: &QuotaWarning, quota: &Quota, used: QuotaAmount) -> bool {
+/// The first root in which the account's change of usage crosses the warning's threshold.
+pub(in crate::accounts) fn crossed_root(
+    warning: &QuotaWarning,
+    limits: &QuotaLimits,
+    before: QuotaAmount,
+    after: QuotaAmount,
+) -> Option<QuotaRoot> {
+    let is_crossed = |(before, after): &(QuotaRoot, QuotaRoot)| {
+        [before, after].map(|root| has_reached(warning, root)) == [warning.below, !warning.below]
+    };
+    limits.roots(before).zip(limits.roots(after)).find(is_crossed).map(|(_, after)| after)
+}
+
+fn has_reached(warning: &QuotaWarning, root: &QuotaRoot) -> bool {
     let (used, limit) = match warning.resource {
-        QuotaResource::Storage => (used.bytes, quota.bytes),
-        QuotaResource::Messages => (used.messages, quota.messages),
+        QuotaResource::Storage => (root.used.bytes, root.bytes),
+        QuotaResource::Messages => (root.used.messages, root.messages),
     };
     limit.is_some_and(|limit| used >= super::percent(limit, warning.percent.into()))
 }

@@ -495,6 +495,7 @@ impl Removal<'_> {
         let mut entry = self.entry.clone();
         entry.applied = entry.record.generation();
         entry.record.uid_validity = entry.record.uid_validity.max(plan.uid_validity);
+        account.shared.directory.usage.clear(account.id, entry.applied);
         account.shared.directory.commit(vec![entry])?;
 
         if let Err(error) = nfs_compat::remove_auxiliary_tree(&*account.shared.fs, &self.workspace()) {

@@ -33,7 +33,18 @@ impl MissingMail {
 
 impl RestoreOptions {
     pub(super) fn selects(&self, name: &MailboxName) -> bool {
-        self.mailbox.is_empty() || self.mailbox.iter().any(|pattern| matches(pattern, name))
+        self.mailbox.is_empty() || self.mailbox.iter().any(|pattern| self.matches(pattern, name))
+    }
+
+    pub(super) fn matches(&self, pattern: &str, name: &MailboxName) -> bool {
+        let named = MailboxName::new(pattern).ok();
+        let is_meant = |name: &str| {
+            named.as_ref().is_some_and(|named| named.as_str() == name)
+                || (!self.exact && wildcard::matches(pattern, name))
+        };
+
+        let name = name.as_str();
+        is_meant(name) || (self.subfolders && name.match_indices('/').any(|(end, _)| is_meant(&name[..end])))
     }
 
     /// The selected mailbox that this one is below, if it is not selected itself.
@@ -42,10 +53,6 @@ impl RestoreOptions {
         let mut parents = name.match_indices('/').map(|(end, _)| &name[..end]);
         parents.find(|parent| !is_selected(name) && is_selected(parent)).map(str::to_owned)
     }
-}
-
-pub(super) fn matches(pattern: &str, name: &MailboxName) -> bool {
-    wildcard::matches(pattern, name.as_str()) || MailboxName::new(pattern).is_ok_and(|named| named == *name)
 }
 
 /// The result includes the mailboxes below the selected ones, so that they can be pointed out.

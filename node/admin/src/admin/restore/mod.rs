@@ -14,6 +14,7 @@ mod missing;
 mod refill;
 mod remainder;
 pub mod report;
+pub mod saved_mailboxes;
 pub mod selection;
 pub mod source;
 mod whole;
@@ -45,6 +46,10 @@ pub struct RestoreOptions {
     pub at: Option<Moment>,
     /// Patterns for the names in the backup.
     pub mailbox: Vec<String>,
+    /// Takes each of them for a name, even if it has wildcards.
+    pub exact: bool,
+    /// Selects the mailboxes below them too.
+    pub subfolders: bool,
     pub into: Option<String>,
     /// The path of a copy of a home, which is read instead of the backups.
     pub from: Option<String>,

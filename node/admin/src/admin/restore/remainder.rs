@@ -8,7 +8,6 @@ use chrono::{DateTime, SecondsFormat};
 
 use super::RestoreOptions;
 use super::at_owner::AccountRestore;
-use super::missing::matches;
 use super::source::{blocking, repository};
 use crate::admin::namespaces::elsewhere;
 use crate::admin::{AdminError, ErrorKind};
@@ -20,8 +19,11 @@ impl AccountRestore<'_> {
     /// Reports each pattern that selects nothing, and fails if none selects anything.
     pub(super) async fn check_patterns(&mut self) -> Result<(), AdminError> {
         let mut problems = Vec::new();
-        for pattern in
-            self.options.mailbox.iter().filter(|pattern| !has_match(&self.source.snapshot, pattern))
+        for pattern in self
+            .options
+            .mailbox
+            .iter()
+            .filter(|pattern| !self.options.has_match(&self.source.snapshot, pattern))
         {
             problems.push(format!("the backup has no mailbox {pattern}{}", self.hint(pattern).await?));
         }
@@ -39,7 +41,7 @@ impl AccountRestore<'_> {
         }
 
         let below = format!("{}/*", pattern.trim_end_matches('/'));
-        if has_match(&self.source.snapshot, &below) {
+        if RestoreOptions::default().has_match(&self.source.snapshot, &below) {
             return Ok(format!(", only mailboxes below it: use --mailbox '{below}'"));
         }
 
@@ -47,8 +49,10 @@ impl AccountRestore<'_> {
         let account = self.source.account;
         let before_us = self.source.summary.id.time_us;
         let pattern = pattern.to_owned();
+        let options = self.options.clone();
+        let is_wanted = move |saved: &Snapshot| options.has_match(saved, &pattern);
         let found =
-            blocking(self.context, move || newest_with(&repository, account, before_us, &pattern)).await?;
+            blocking(self.context, move || newest_with(&repository, account, before_us, &is_wanted)).await?;
 
         // Two backups can be from the same second.
         let time = found.and_then(|time_us| DateTime::from_timestamp_micros(time_us.cast_signed()));
@@ -59,16 +63,18 @@ impl AccountRestore<'_> {
     }
 }
 
-fn has_match(saved: &Snapshot, pattern: &str) -> bool {
-    saved.mailboxes.views().any(|(name, _)| matches(pattern, name))
+impl RestoreOptions {
+    fn has_match(&self, saved: &Snapshot, pattern: &str) -> bool {
+        saved.mailboxes.views().any(|(name, _)| self.matches(pattern, name))
+    }
 }
 
-/// The time of the newest sound backup before `before_us` that has such a mailbox. Blocking.
+/// The time of the newest sound backup before `before_us` that is wanted. Blocking.
 fn newest_with(
     repository: &Repository,
     account: AccountKey,
     mut before_us: u64,
-    pattern: &str,
+    is_wanted: &dyn Fn(&Snapshot) -> bool,
 ) -> Result<Option<u64>, AdminError> {
     while let Some(at_us) = before_us.checked_sub(1) {
         let backup = match repository.choose(account, Some(at_us)) {
@@ -79,7 +85,7 @@ fn newest_with(
         let Some(backup) = backup else { break };
 
         before_us = backup.summary.id.time_us;
-        if has_match(&account::inspect::saved::snapshot(&backup.state), pattern) {
+        if is_wanted(&account::inspect::saved::snapshot(&backup.state)) {
             return Ok(Some(before_us));
         }
     }
@@ -101,7 +107,9 @@ pub(super) fn subfolder_notes<'a>(
     let note = |(parent, names): (String, Vec<&str>)| {
         let named = names[..names.len().min(NAMED_MAX)].join(", ");
         let more = if names.len() > NAMED_MAX { " and more" } else { "" };
-        format!("not restored: {named}{more}. For these, add --mailbox '{parent}/*'")
+        let advice =
+            if options.exact { String::new() } else { format!(" For these, add --mailbox '{parent}/*'") };
+        format!("not restored: {named}{more}.{advice}")
     };
     by_parent.into_iter().map(note).collect()
 }

@@ -284,7 +284,7 @@ fn reconcile(local: &Entry, mut saved: AccountRecord, notes: &mut Vec<String>) -
 }
 
 /// The last generation that was stored, and the one that a restore has continued with it.
-fn lineage(record: &AccountRecord) -> Vec<AccountKey> {
+pub(super) fn lineage(record: &AccountRecord) -> Vec<AccountKey> {
     let last: Option<Generation> = record.created.map(|created| created.generation);
     let generations = last.into_iter().chain(record.revived_from());
     generations.map(|generation| AccountKey { id: record.id(), generation }).collect()

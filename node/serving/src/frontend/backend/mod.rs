@@ -37,7 +37,7 @@ use store::spool::Incoming;
 
 use crate::accounts::Account;
 use crate::accounts::maildrop::{MaildropClaimant, MaildropGuard};
-use crate::accounts::observers::removals::PendingRemoval;
+use crate::accounts::observers::recorded_changes::PendingChange;
 use crate::accounts::registry::usage::SessionGuard;
 use crate::budgets::shares::SessionShare;
 use crate::deliverer::{Deliverer, RecipientBatch, RecipientDelivery, urgency_of};
@@ -503,9 +503,9 @@ impl Backend {
         let services = self.is_owner_on_imap().then(|| Arc::clone(&self.services));
         self.services.shares.note_activity(account.id);
         let virtual_use = self.virtual_use_for(&request);
-        let removal = PendingRemoval::of(&account, &request).map(|removal| {
+        let pending = PendingChange::of(&account, &request).map(|pending| {
             let guest = self.guest.as_ref().map(|guest| guest.user.clone());
-            removal.by(self.facts.service, Some(self.facts.remote.to_string()), guest)
+            pending.by(self.facts.service, Some(self.facts.remote.to_string()), guest)
         });
 
         Box::pin(async move {
@@ -514,8 +514,8 @@ impl Backend {
                 Some(virtual_use) => Box::pin(virtual_use.request(&account, request, send)).await,
                 None => send(request).await,
             };
-            if let Some(removal) = removal {
-                removal.record(&response);
+            if let Some(pending) = pending {
+                pending.record(&response);
             }
             (ticket, BackendStep::Answer(BackendReply::Account(response)))
         })

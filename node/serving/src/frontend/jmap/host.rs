@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use super::JmapService;
 use super::owner::{moved, unavailable};
 use crate::accounts::Account;
-use crate::accounts::observers::removals::PendingRemoval;
+use crate::accounts::observers::recorded_changes::PendingChange;
 use crate::accounts::registry::usage::SessionGuard;
 use crate::budgets::shares::{ReadCost, SessionShare};
 use crate::cluster::router::lease_changed;
@@ -168,15 +168,15 @@ impl jmap::Host for OpenAccount {
     async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
         let services = &self.service.services;
         services.shares.note_activity(self.account.id);
-        let removal = PendingRemoval::of(&self.account, &request);
-        let removal =
-            removal.map(|removal| removal.by("jmap", Some(self.remote.to_string()), self.guest.clone()));
+        let pending = PendingChange::of(&self.account, &request);
+        let pending =
+            pending.map(|pending| pending.by("jmap", Some(self.remote.to_string()), self.guest.clone()));
 
         // As in IMAP, only the account's own user triggers scripts.
         let scripts = self.guest.is_none().then(|| Arc::clone(services));
         let response = send_request(Arc::clone(&self.account), scripts, request).await;
-        if let Some(removal) = removal {
-            removal.record(&response);
+        if let Some(pending) = pending {
+            pending.record(&response);
         }
         response
     }

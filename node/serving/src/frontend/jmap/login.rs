@@ -4,6 +4,7 @@
 //! otherwise cost a password hash or an LDAP bind.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ use sha2::{Digest as _, Sha256};
 use super::connection::Connection;
 use super::forwarded;
 use super::problem::Refusal;
+use super::slots::{Slot, SlotKind};
 use crate::time;
 
 /// A changed password works for this long, unless the user's sessions are ended.
@@ -86,6 +88,36 @@ impl FromRequestParts<()> for Caller {
     type Rejection = Refusal;
 
     async fn from_request_parts(parts: &mut Parts, (): &()) -> Result<Self, Refusal> {
+        let caller = Self::identify(parts).await?;
+        caller.connection.admit(&caller.record, &caller.facts)?;
+        Ok(caller)
+    }
+}
+
+/// A user who manages her account. Her connection is none of her sessions, so it survives when she ends those.
+pub struct SignedIn {
+    pub record: Arc<UserRecord>,
+    pub remote: IpAddr,
+    _slot: Slot,
+}
+
+impl SignedIn {
+    /// An app password is refused, because it would otherwise be the key to all others.
+    pub async fn of(parts: &Parts) -> Result<Self, Refusal> {
+        let Caller { connection, facts, record, .. } = Caller::identify(parts).await?;
+        if record.app_password.is_some() {
+            return Err(Refusal::new(StatusCode::UNAUTHORIZED, "sign in with your main password"));
+        }
+
+        let slot = connection.service.slots.take(record.user.as_str(), SlotKind::Request);
+        let slot =
+            slot.map_err(|_| Refusal::new(StatusCode::TOO_MANY_REQUESTS, "too many requests at once"))?;
+        Ok(Self { record, remote: facts.remote, _slot: slot })
+    }
+}
+
+impl Caller {
+    async fn identify(parts: &Parts) -> Result<Self, Refusal> {
         let connection = parts.extensions.get::<Arc<Connection>>().cloned();
         let connection = connection.ok_or_else(|| {
             Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the request has no connection")
@@ -104,7 +136,6 @@ impl FromRequestParts<()> for Caller {
         let credentials = credentials.to_str().unwrap_or_default();
         let proof = connection.proof_in(credentials).ok_or(LoginFailed::MechanismUnavailable)?;
         let record = connection.authenticate(credentials, &proof, &facts).await?;
-        connection.admit(&record, &facts)?;
         Ok(Self { connection, facts, record, proof })
     }
 }

@@ -30,6 +30,7 @@ use tokio::sync::watch;
 
 use crate::services::Services;
 pub use connection::JmapClient;
+pub use login::SignedIn;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -49,11 +50,13 @@ pub struct JmapService {
 }
 
 impl JmapService {
-    /// Every full node has the service, because an edge or another node may listen for it.
+    /// Every full node has the service, because an edge or another node may listen for it. It serves
+    /// `further_routes` too.
     pub fn start(
         config: &Config,
         services: &Arc<Services>,
         push: Option<push::PushOptions>,
+        further_routes: axum::Router,
         closing: watch::Receiver<bool>,
         jobs: &Runner,
     ) -> Result<Arc<Self>> {
@@ -77,7 +80,7 @@ impl JmapService {
             url: config.jmap.url.as_deref().map(|url| url.trim_end_matches('/').to_owned()),
             senders: config.jmap.senders,
             pusher,
-            router: routes::router(),
+            router: routes::router().merge(further_routes),
             logins: login::Logins::default(),
             slots: slots::Slots::default(),
             indexes: indexes::Indexes::default(),

@@ -8,12 +8,20 @@ use jmap::request::Problem;
 use serde_json::{Value, json};
 use session::LoginFailed;
 
-pub(super) struct Refusal {
+pub struct Refusal {
     status: StatusCode,
     details: Value,
 }
 
 impl Refusal {
+    pub fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    pub fn detail(&self) -> &str {
+        self.details["detail"].as_str().unwrap_or_default()
+    }
+
     pub(super) fn new(status: StatusCode, detail: &str) -> Self {
         Self {
             status,

@@ -19,6 +19,7 @@ use crate::cli::per_user::run_for_each;
 use crate::cli::select_users::{SelectedUser, UserPosition, UserSelector, resolve_users};
 use crate::cli::table::table;
 use crate::cli::target::CommandTarget;
+use crate::context::reach::Reach;
 
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
@@ -146,7 +147,7 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, Admi
     };
 
     let operation = ListAccounts { user: args.user, after: args.after, limit: args.limit };
-    let AccountList { entries, failure } = operation.list(context).await?;
+    let AccountList { entries, failure } = operation.list(context, &Reach::Site).await?;
     // The list can be long, so only the form that is printed is built.
     if context.json {
         context.out.value(&serde_json::json!(entries)).await?;

@@ -2,6 +2,7 @@
 
 mod manage;
 pub(crate) mod recover;
+mod secure;
 
 use clap::Subcommand;
 
@@ -39,6 +40,12 @@ pub(crate) enum AccountCommand {
     /// Mail, UIDs and scripts are preserved, and the old name gets an empty account. Rename the user in the
     /// user database before or afterwards. Its files move once the database has the new name.
     Rename(manage::RenameArgs),
+    /// Lock an intruder out of an account, at all sites
+    ///
+    /// Change the user's password in the user database first. The command ends all sessions, revokes all app passwords
+    /// and push subscriptions, and deactivates a Sieve script that can send mail elsewhere. It exits with 75 if a node
+    /// or a site has not confirmed: repeat it then.
+    Secure(secure::SecureArgs),
     /// Move accounts to where the user database says, and finish renames, at this site
     ///
     /// A home or store that belongs on another volume is copied while the account is served. Deliveries and IMAP
@@ -82,6 +89,7 @@ impl AccountCommand {
             Self::Undelete(args) => CommandTarget::FormerUser(&args.user),
             Self::Merge(args) => CommandTarget::User(&args.user),
             Self::Rename(args) => CommandTarget::User(&args.user),
+            Self::Secure(args) => CommandTarget::User(&args.user),
             Self::Relocate(args) => args.target(),
             Self::AcceptLoss(args) => args.users.target(),
             Self::Restored(users) => users.target(),
@@ -96,6 +104,7 @@ pub(crate) async fn run(context: &Context, command: AccountCommand) -> Result<Ex
         AccountCommand::Undelete(args) => manage::undelete(context, args).await,
         AccountCommand::Merge(args) => manage::merge(context, args).await,
         AccountCommand::Rename(args) => manage::rename(context, args).await,
+        AccountCommand::Secure(args) => secure::run(context, &args).await,
         AccountCommand::Relocate(args) => manage::relocate(context, &args).await,
         AccountCommand::AcceptLoss(args) => recover::accept_loss(context, &args).await,
         AccountCommand::Restored(args) => recover::restored(context, &args).await,

@@ -2,39 +2,76 @@
 
 /** Counts the calls of `show`, so that a slow page does not replace a later one. */
 let shown = 0;
+/** @type {Viewer | null} */
+let viewer = null;
+
+/** @type {(authorization: string) => Promise<void>} */
+async function signIn(authorization) {
+  setCredentials(authorization);
+  notify("Signing in…", "ok");
+  viewer = await call("GET", "/token");
+  await show();
+}
+
+/** @type {(label: string, attributes: Record<string, string>) => HTMLElement} */
+function tokenForm(label, attributes) {
+  const input = element("input", { type: "password", required: "", ...attributes });
+  return form("Sign in", () => signIn(`Bearer ${input.value.trim()}`), field(label, input));
+}
+
+/** @type {() => Content[]} */
+function passwordForms() {
+  const name = element("input", { required: "", autofocus: "", autocomplete: "username", autocapitalize: "none" });
+  const password = element("input", { type: "password", required: "", autocomplete: "current-password" });
+  const submit = () => {
+    const pair = new TextEncoder().encode(`${name.value.trim()}:${password.value}`);
+    return signIn(`Basic ${btoa(String.fromCharCode(...pair))}`);
+  };
+
+  const token = element("details", {}, element("summary", {}, "I have an access token"), tokenForm("Access token", {}));
+  return [form("Sign in", submit, field("Mail address", name), field("Password", password)), token];
+}
 
 /** @type {() => Content[]} */
 function signInPage() {
-  const input = element("input", { type: "password", required: "", autofocus: "", autocomplete: "current-password" });
-  const signIn = async () => {
-    sessionStorage.setItem(TOKEN_KEY, input.value.trim());
-    await call("GET", "/token");
-    await show();
-  };
-  const hint = faint("Use one of api.tokens. This tab keeps it until you sign out or close the tab.");
-  return [element("section", {}, element("h1", {}, "Sign in"), form("Sign in", signIn, field("API token", input)), hint)];
+  const forms = IS_ACCOUNT_PAGE ? passwordForms() : [tokenForm("API token", { autofocus: "", autocomplete: "current-password" })];
+  const hint = IS_ACCOUNT_PAGE
+    ? "Use your main password. You are signed out when you close or reload this page."
+    : "Use one of api.tokens. This tab keeps it until you sign out or close the tab.";
+  return [element("section", {}, element("h1", {}, "Sign in"), ...forms), faint(hint)];
 }
 
-/** @type {(client: {name: string, scope: string} | null, isSite: boolean) => Content[]} */
-function navigation(client, isSite) {
+/** @type {(address: URLSearchParams) => Content[]} */
+function navigation(address) {
   /** @type {(href: string, text: string, isCurrent: boolean) => HTMLElement} */
   const link = (href, text, isCurrent) => element("a", isCurrent ? { href, "aria-current": "page" } : { href }, text);
   const dashboard = link("./", "Dashboard", false);
-  if (client === null) return [dashboard];
+  if (viewer === null) return IS_ACCOUNT_PAGE ? [] : [dashboard];
 
-  const signOut = async () => {
-    sessionStorage.removeItem(TOKEN_KEY);
+  const signOut = form("Sign out", async () => {
+    setCredentials(null);
+    // The next person at this browser must not land on this one's page.
+    if (IS_ACCOUNT_PAGE) history.replaceState(null, "", location.pathname);
     await show();
-  };
-  const who = element("small", {}, `${client.name} (${client.scope})`);
-  return [link("#", "Users", !isSite), link("#site", "Site", isSite), dashboard, who, form("Sign out", signOut)];
+  });
+  if (viewer.user !== null) {
+    const isOwn = address.size === 0;
+    return [...(viewer.users?.length ? [link("#", "My account", isOwn), link("#find", "My users", !isOwn)] : []), signOut];
+  }
+
+  const isSite = address.has("site");
+  const site = viewer.users === null ? [link("#site", "Site", isSite), dashboard] : [];
+  return [link("#", "Users", !isSite), ...site, element("small", {}, `${viewer.name} (${viewer.scope})`), signOut];
 }
 
-/** @type {(scope: string, address: URLSearchParams) => Promise<Content[]>} */
-async function pageAt(scope, address) {
-  const user = address.get("user");
-  if (user) return userPage(user, scope);
-  return address.has("site") ? sitePage(scope) : searchPage(address.get("find") ?? "");
+/** @type {(address: URLSearchParams) => Promise<Content[]>} */
+async function pageAt(address) {
+  if (credentials !== null) viewer = await call("GET", "/token");
+  if (credentials === null || viewer === null) return signInPage();
+
+  const user = address.get("user") ?? (address.has("find") ? null : viewer.user);
+  if (user) return userPage(user, viewer);
+  return address.has("site") ? sitePage(viewer) : searchPage(address.get("find") ?? "", viewer);
 }
 
 /** @returns {Promise<void>} */
@@ -44,18 +81,17 @@ async function show() {
   const main = part("main");
   main.setAttribute("aria-busy", "true");
   notify("", "ok");
+  dialog().close("");
 
-  /** @type {(error: unknown) => null} */
-  const report = (error) => {
-    notify(messageOf(error), "bad");
-    return null;
-  };
-  const client = sessionStorage.getItem(TOKEN_KEY) === null ? null : await call("GET", "/token").catch(report);
-  const content = client === null ? signInPage() : await pageAt(client.scope, address).catch(report);
+  const content = await pageAt(address).catch((error) => {
+    const failure = problem(messageOf(error));
+    return credentials === null ? [failure, ...signInPage()] : [failure, form("Try again", show)];
+  });
   if (turn !== shown) return;
 
-  part("nav").replaceChildren(...navigation(client, address.has("site")));
-  main.replaceChildren(...(content ?? []));
+  if (credentials === null) viewer = null;
+  part("nav").replaceChildren(...navigation(address));
+  main.replaceChildren(...content);
   main.removeAttribute("aria-busy");
   (document.querySelector("main [autofocus]") ? part("main [autofocus]") : main).focus({ preventScroll: true });
 }

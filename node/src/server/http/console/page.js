@@ -20,6 +20,9 @@ function element(tag, attributes, ...children) {
 /** @type {(selector: string) => HTMLElement} */
 const part = (selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
 
+/** @type {() => HTMLDialogElement} */
+const dialog = () => /** @type {HTMLDialogElement} */ (part("dialog"));
+
 /** @type {(...children: Content[]) => HTMLElement} */
 const paragraph = (...children) => element("p", {}, ...children);
 
@@ -79,13 +82,15 @@ async function fill(place, load) {
   place.removeAttribute("aria-busy");
 }
 
+/** @type {(title: string, ...content: Content[]) => HTMLElement} */
+const card = (title, ...content) => element("section", { "aria-label": title }, element("h2", {}, title), ...content);
+
 /** A part of the page that loads by itself, so that one failure hides nothing else.
  * @type {(title: string, load: () => Promise<Content[]>) => HTMLElement} */
 function panel(title, load) {
-  const heading = element("h2", {}, title);
-  const section = element("section", { "aria-label": title }, heading, faint("Loading…"));
-  void fill(section, async () => [heading, ...(await load().catch((error) => [problem(messageOf(error))]))]);
-  return section;
+  const content = element("div", {}, faint("Loading…"));
+  void fill(content, load);
+  return card(title, content);
 }
 
 /** @type {(label: string, control: HTMLElement) => HTMLElement} */
@@ -104,31 +109,40 @@ function form(label, submit, ...fields) {
   return made;
 }
 
-/** Cancel has the focus, so that Enter does nothing by accident.
- * @type {(verb: string, question: Content[], effect: string) => Promise<boolean>} */
-function ask(verb, question, effect) {
-  const dialog = /** @type {HTMLDialogElement} */ (part("dialog"));
-  const cancel = element("button", { autofocus: "" }, "Cancel");
-  const agree = element("button", { class: "primary" }, verb);
-  cancel.addEventListener("click", () => dialog.close(""));
-  agree.addEventListener("click", () => dialog.close("yes"));
+/** Shows a dialog until a button closes it. Returns that button's label, or nothing. The first button has the focus.
+ * @type {(title: Content[], content: Content[], labels: string[]) => Promise<string>} */
+function tell(title, content, labels) {
+  const buttons = labels.map((label, index) => {
+    const button = element("button", index === 0 ? { autofocus: "" } : { class: "primary" }, label);
+    button.addEventListener("click", () => dialog().close(label));
+    return button;
+  });
 
-  const buttons = element("div", { class: "actions" }, cancel, agree);
-  dialog.replaceChildren(element("p", { id: "question", class: "reason" }, ...question), paragraph(effect), buttons);
-  dialog.returnValue = "";
-  dialog.showModal();
+  const heading = element("p", { id: "question", class: "reason" }, ...title);
+  dialog().replaceChildren(heading, ...content, element("div", { class: "actions" }, ...buttons));
+  dialog().returnValue = "";
+  dialog().showModal();
   return new Promise((resolve) => {
-    dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true });
+    const answer = () => {
+      dialog().replaceChildren();
+      resolve(dialog().returnValue);
+    };
+    dialog().addEventListener("close", answer, { once: true });
   });
 }
 
-/** Asks, does the work, and shows the page again with the outcome.
- * @type {(verb: string, question: Content[], effect: string, work: () => Promise<string>) => Promise<void>} */
+/** What an action has done. `rest` says what it has not. @typedef {string | {done: string, rest: string}} Outcome */
+
+/** Asks, does the work, and shows the page again with the outcome. Cancel comes first, so that Enter does no harm.
+ * @type {(verb: string, question: Content[], effect: string, work: () => Promise<Outcome>) => Promise<void>} */
 async function act(verb, question, effect, work) {
-  if (!(await ask(verb, question, effect))) return;
+  if ((await tell(question, [paragraph(effect)], ["Cancel", verb])) !== verb) return;
 
   notify("Working…", "ok");
-  const outcome = await work();
+  // A request that fails may have done a part.
+  const outcome = await work().catch((error) => ({ done: "", rest: messageOf(error) }));
   await show();
-  notify(outcome, "ok");
+
+  const { done, rest } = typeof outcome === "string" ? { done: outcome, rest: "" } : outcome;
+  notify(`${done} ${rest}`.trim(), rest ? "bad" : "ok");
 }

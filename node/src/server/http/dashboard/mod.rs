@@ -54,7 +54,8 @@ pub(super) async fn page(State(startup): State<Startup>) -> Result<impl IntoResp
     let html = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>{}\
          <link rel=icon href='data:,'><style>{STYLE}</style>\
-         <p id=stale role=alert>This node does not answer. The page shows its last report.</p><main>{}</main>\
+         <p id=stale role=alert>This node does not answer. The page shows its last report.</p>\
+         <p id=paused role=status>Paused while text is selected.</p><main>{}</main>\
          <details><summary>This node</summary>{}<a href=metrics>Metrics</a></details><script>{SCRIPT}</script>",
         text("title", "", format!("Roost {}: {:?}", node.name, health.verdict.status)),
         main.concat(),

@@ -4,6 +4,9 @@
 const INTERVAL_MS = 2500;
 const TIMEOUT_MS = 8000;
 
+/** The level, and the problems without their changing numbers. @type {(page: Document) => string | undefined} */
+const verdictOf = (page) => page.querySelector(".verdict")?.textContent?.replace(/\b\d+\b/g, "");
+
 /** @returns {Promise<void>} */
 async function refresh() {
   try {
@@ -13,8 +16,10 @@ async function refresh() {
     document.body.classList.toggle("stale", !reply.ok);
     document.title = page.title || document.title;
     // Replacing the content would drop text that the operator is copying.
-    if (getSelection()?.type === "Range" && page.title === title) return;
-    title = page.title;
+    const isPaused = getSelection()?.type === "Range" && verdictOf(page) === verdictOf(document);
+    document.body.classList.toggle("paused", isPaused);
+    if (isPaused) return;
+
     for (const selector of ["main", "details table"]) {
       const part = page.querySelector(selector);
       if (part) document.querySelector(selector)?.replaceWith(part);
@@ -26,5 +31,4 @@ async function refresh() {
   }
 }
 
-let title = document.title;
 setTimeout(refresh, INTERVAL_MS);

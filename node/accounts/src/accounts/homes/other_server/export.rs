@@ -122,7 +122,7 @@ pub fn write_contents<B: ReleaseBodies>(
     }
 
     let quota = snapshot.quota.current();
-    if quota.is_limited() {
+    if quota.bytes.or(quota.messages).is_some() {
         release.quota(
             MaildirQuota { bytes: quota.bytes.unwrap_or(0), messages: quota.messages.unwrap_or(0) },
             used,

@@ -1,5 +1,6 @@
-//! Records the requests that make mail leave a mailbox, for `roost activity`.
+//! Records the requests that make mail leave a mailbox or change a Sieve script, for `roost activity`.
 
+use account::api::scripts::EditScript;
 use account::api::{AccountResponse, Change};
 use account::{Refused, Reply, Request};
 use model::MailboxId;
@@ -8,9 +9,9 @@ use crate::accounts::Account;
 use crate::telemetry::activity::{self, Activity, ActivityKind};
 
 /// A request that has not been answered yet.
-pub struct PendingRemoval(Box<Activity>);
+pub struct PendingChange(Box<Activity>);
 
-impl PendingRemoval {
+impl PendingChange {
     /// `None` for other requests.
     pub fn of(account: &Account, request: &Request) -> Option<Self> {
         let Request::Change(change) = request else { return None };
@@ -21,6 +22,10 @@ impl PendingRemoval {
             Change::Expunge { mailbox, .. } => (ActivityKind::Expunge, name_of(mailbox.mailbox), None),
             Change::Rename { from, to } => (ActivityKind::MailboxRenamed, Some(from.to_string()), Some(to)),
             Change::Delete { name } => (ActivityKind::MailboxDeleted, Some(name.to_string()), None),
+            Change::EditScript(edit) => {
+                let activity = Activity::new(ActivityKind::ScriptChanged, &account.user);
+                return Some(Self(Box::new(Activity { sieve: Some(describe(edit)), ..activity })));
+            }
             Change::Append(_)
             | Change::Discard(_)
             | Change::Replace { .. }
@@ -31,7 +36,6 @@ impl PendingRemoval {
             | Change::Subscribe { .. }
             | Change::Annotate { .. }
             | Change::Grant { .. }
-            | Change::EditScript(_)
             | Change::RecordSieveHistory(_) => return None,
         };
         Some(Self(Box::new(Activity {
@@ -60,5 +64,15 @@ impl PendingRemoval {
         if self.0.messages != Some(0) {
             self.0.record();
         }
+    }
+}
+
+fn describe(edit: &EditScript) -> String {
+    match edit {
+        EditScript::Put { name, .. } => format!("stored {}", name.as_str()),
+        EditScript::Delete { name } => format!("deleted {}", name.as_str()),
+        EditScript::Rename { from, to } => format!("renamed {} to {}", from.as_str(), to.as_str()),
+        EditScript::Activate { name: Some(name) } => format!("activated {}", name.as_str()),
+        EditScript::Activate { name: None } => "deactivated".to_owned(),
     }
 }

@@ -19,6 +19,7 @@ mod delivery;
 mod fixtures;
 mod guards;
 mod helpdesk;
+mod hosting;
 mod installations;
 mod jmap;
 mod joining;

@@ -1,10 +1,10 @@
-//! Memory, descriptors, a stop and a restart, when all accounts exist on disk and have just had mail.
+//! Memory, descriptors, a stop, a restart and a report of usage, when all accounts exist on disk and have just had mail.
 
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use jepsen::server::{Server, open_files, resident_kib};
 use serde_json::Value;
 use testkit::wait;
@@ -13,7 +13,7 @@ use super::nodes::{Deployment, DeploymentKind, run_at};
 use super::{ACCOUNTS, TIME_LIMIT, deliver};
 
 pub(crate) const NAME: &str = "many-accounts";
-pub(crate) const ABOUT: &str = "memory, descriptors, a stop and a restart with 100,000 accounts on disk; many-accounts-1 or -sites runs a part";
+pub(crate) const ABOUT: &str = "memory, descriptors, a stop, a restart and a report of usage with 100,000 accounts on disk; many-accounts-1 or -sites runs a part";
 /// Small enough for the accounts to exceed it.
 const ACCOUNT_MEMORY: &str = "1G";
 /// The metrics include a health check, whose cost grows with the accounts, so they are read rarely.
@@ -24,8 +24,8 @@ pub(crate) fn measure(place: &Path, only: &str, accounts: Option<u64>) -> Result
     let accounts = accounts.map_or(Ok(ACCOUNTS), usize::try_from)?;
     println!(
         "| Deployment | Accounts | Open, most | Estimate, most, MiB | Resident, most, MiB | Descriptors, most | \
-         Stop, s | Sites agree, s | Opened for that | Idle wakeups a second |\n|---|{}",
-        "--:|".repeat(9)
+         Stop, s | Sites agree, s | Opened for that | Usage of all, s | Idle wakeups a second |\n|---|{}",
+        "--:|".repeat(10)
     );
 
     let kinds = [
@@ -41,7 +41,7 @@ pub(crate) fn measure(place: &Path, only: &str, accounts: Option<u64>) -> Result
         deployment.restart()?;
 
         let Peaks { open, estimate_mib, resident_mib, descriptors } = fill(&deployment, accounts)?;
-        let restart = restart(&mut deployment)?;
+        let restart = restart(&mut deployment, accounts)?;
         println!(
             "| {name} | {accounts} | {open} | {estimate_mib} | {resident_mib} | {descriptors} | {restart} |"
         );
@@ -83,7 +83,7 @@ fn fill(deployment: &Deployment, accounts: usize) -> Result<Peaks> {
 }
 
 /// Returns the last cells of a table row.
-fn restart(deployment: &mut Deployment) -> Result<String> {
+fn restart(deployment: &mut Deployment, accounts: usize) -> Result<String> {
     let began = Instant::now();
     deployment.stop()?;
     let stop_s = began.elapsed().as_secs_f64();
@@ -95,7 +95,21 @@ fn restart(deployment: &mut Deployment) -> Result<String> {
 
     let opened = deployment.all_nodes().iter().map(|node| metric(node, "roost_accounts_opened_total"));
     let opened = opened.sum::<Result<u64>>()?;
-    Ok(format!("{stop_s:.1} | {agree_s:.1} | {opened} | {}", idle_wakeups(deployment.node(0))?))
+    let usage_s = time_usage(deployment.node(0), accounts)?.as_secs_f64();
+    Ok(format!(
+        "{stop_s:.1} | {agree_s:.1} | {opened} | {usage_s:.2} | {}",
+        idle_wakeups(deployment.node(0))?
+    ))
+}
+
+/// The first report after a start, when all accounts are closed and have one message each.
+fn time_usage(node: &Server, accounts: usize) -> Result<Duration> {
+    let began = Instant::now();
+    let sums: Value = serde_json::from_slice(&run_at(node, "quota get -A --by domain --json")?)?;
+    let took = began.elapsed();
+
+    ensure!(sums[0]["messages"] == accounts, "the report is wrong: {sums}");
+    Ok(took)
 }
 
 pub(super) fn wait_until_agreed(deployment: &Deployment) -> Result<()> {

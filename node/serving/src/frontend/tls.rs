@@ -295,6 +295,7 @@ pub fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Resu
 
 /// `files` names the two in an error.
 pub(super) fn parse_pair(chain: &[u8], key: &[u8], files: &CertificateFiles) -> Result<Arc<CertifiedKey>> {
+    let [chain, key] = [chain, key].map(|pem| pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem));
     let chain = CertificateDer::pem_slice_iter(chain)
         .collect::<Result<Vec<_>, _>>()
         .with_context(|| format!("{} is not a PEM certificate", files.certificate.display()))?;

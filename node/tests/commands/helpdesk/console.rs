@@ -1,8 +1,10 @@
 //! The console in Chromium.
 
+use std::os::unix::fs::PermissionsExt as _;
+
 use super::browser::Browser;
 use super::with_tokens;
-use crate::fixtures::node::{ADA, connect_tcp, eventually, run};
+use crate::fixtures::node::{ADA, connect_tcp, eventually, has_root, run};
 use crate::joining::machine::Machine;
 
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
@@ -277,4 +279,38 @@ fn a_refusal_among_many_logins_can_be_found() {
     browser.sees("Refused: wrong password");
     browser.choose("Show", "only those that were refused");
     assert!(!browser.sees("Refused: wrong password").contains("Password accepted"));
+}
+
+#[test]
+fn an_unreadable_backup_is_not_shown_as_a_missing_one() {
+    let (Some(mut browser), true) = (Browser::start(), has_root()) else { return };
+    let [machine, _peer] = prepare(ADA, "Invoices");
+    std::fs::set_permissions(machine.path("backup"), std::fs::Permissions::from_mode(0o000)).unwrap();
+
+    sign_in(&mut browser, &machine, "helpdesk");
+    browser.open(&format!("http://{}/console#user={ADA}", machine.http));
+    browser.sees("Bring mail back");
+    let recovery = browser.evaluate("document.querySelector('[aria-label=\"Bring mail back\"]').innerText");
+    assert!(recovery.as_str().unwrap().contains("denied"), "{recovery}");
+
+    // A dialog does not outlast its page.
+    browser.activate("End sessions");
+    browser.sees("End all sessions");
+    browser.evaluate("history.back()");
+    assert!(!browser.sees("Find a user").contains("End all sessions"));
+}
+
+#[test]
+fn the_dashboard_pauses_for_a_selection_but_not_past_a_failure() {
+    let Some(mut browser) = Browser::start() else { return };
+    let first = Machine::first();
+    let mut peer = first.invite("site b");
+    first.verdict(0, "site b is");
+    browser.open(&format!("http://{}/", first.http));
+    browser.sees("All is well");
+
+    browser.evaluate("getSelection().selectAllChildren(document.querySelector('main h1'))");
+    browser.sees("Paused while text is selected");
+    peer.kill();
+    browser.sees("cut off");
 }

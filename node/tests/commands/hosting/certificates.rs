@@ -99,3 +99,17 @@ fn bad_certificates_make_one_warning_and_affect_nobody_else() {
     assert!(presents(&node, "gone.example", &good));
     node.verdict(0, "1 of 1 nodes ready");
 }
+
+#[test]
+fn a_pair_that_was_saved_on_windows_is_served() {
+    let mut node = Machine::initialized(None);
+    let certificate = issue(&node, "live/bought", "mail.example.org", YEAR_AHEAD);
+    for file in ["live/bought/fullchain.pem", "live/bought/privkey.pem"] {
+        let text = std::fs::read_to_string(node.path(file)).unwrap();
+        node.write(file, format!("\u{feff}{}", text.replace('\n', "\r\n")));
+    }
+    node.set("tls.directory = '../live'");
+    node.start();
+
+    assert!(presents(&node, "mail.example.org", &certificate));
+}

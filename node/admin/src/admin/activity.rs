@@ -10,8 +10,6 @@ use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::telemetry::activity::{self, Activity, ActivityKind, Search};
 
 pub const LIMIT_DEFAULT: usize = 100;
-/// A trace should name every recipient of a message.
-pub const LIMIT_DEFAULT_FOR_ALL: usize = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 
-use crate::admin::activity::{LIMIT_DEFAULT, LIMIT_DEFAULT_FOR_ALL, ListActivity, Topic};
+use crate::admin::activity::{LIMIT_DEFAULT, ListActivity, Topic};
 use crate::admin::all_sites::Question;
 use crate::admin::moment::Moment;
 use crate::admin::{AdminError, SiteOperation as _};
@@ -35,9 +35,9 @@ pub(crate) struct ActivityArgs {
     /// Show only what happened since a time, a date, or an age such as 2h
     #[arg(long, value_name = "TIME")]
     since: Option<Moment>,
-    /// The most lines to show [default: 100, or 100000 with -A]
-    #[arg(long, value_name = "N")]
-    limit: Option<usize>,
+    /// The most lines to show. With -A, the default is 100000, so that a trace names every recipient
+    #[arg(long, value_name = "N", default_value_t = LIMIT_DEFAULT, default_value_if("all", "true", "100000"))]
+    limit: usize,
     #[command(flatten)]
     sites: SitesArgs,
 }
@@ -49,7 +49,6 @@ pub(crate) async fn run(context: &Context, args: ActivityArgs) -> Result<Exit, A
         return Err(AdminError::usage("specify USER, or -A for all users"));
     }
 
-    let limit = limit.unwrap_or(if all { LIMIT_DEFAULT_FOR_ALL } else { LIMIT_DEFAULT });
     let list = ListActivity { user, only, matching, since, limit };
     let (found, exit) = if sites.covers_peers(context) {
         let answer = Question::Activity(list).put_to_all(context).await?;

@@ -6,11 +6,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::extract::{ConnectInfo, Path, Query, Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Extension, Json, RequestExt, Router};
+use config::ApiScope;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -64,13 +65,15 @@ fn invalid(why: impl std::fmt::Display) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, why.to_string())
 }
 
+fn forbidden(remote: IpAddr, client: &ApiClient, why: String) -> ApiError {
+    log_refusal(remote, Some(&client.name), &why);
+    ApiError(StatusCode::FORBIDDEN, why)
+}
+
 impl Caller {
     fn refuse(&self, denial: Denial) -> ApiError {
         match denial {
-            Denial::Forbidden(why) => {
-                log_refusal(self.remote, Some(&self.client.name), &why);
-                ApiError(StatusCode::FORBIDDEN, why)
-            }
+            Denial::Forbidden(why) => forbidden(self.remote, &self.client, why),
             Denial::Failed(error) if error.kind == ErrorKind::NoUser => error.into(),
             Denial::Failed(error) => redaction::of_error(error, &self.client.reach).into(),
         }
@@ -118,6 +121,10 @@ async fn check_token(
             ApiError(StatusCode::UNAUTHORIZED, "send one of api.tokens as Authorization: Bearer".to_owned());
         return ([(header::WWW_AUTHENTICATE, "Bearer")], error).into_response();
     };
+
+    if client.scope == ApiScope::Read && ![Method::GET, Method::HEAD].contains(request.method()) {
+        return forbidden(remote.ip(), &client, "this token may only read".to_owned()).into_response();
+    }
 
     let node = super::running(&startup).await;
     request.extensions_mut().insert(Caller { client, remote: remote.ip(), node, _signed_in: None });

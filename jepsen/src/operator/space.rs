@@ -13,7 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Result, bail};
 use testkit::wait;
 
-use super::actions::remove_copies;
+use super::actions::{remove_copies, remove_former_stores};
 use super::audit::{Exports, POLL_INTERVAL};
 use super::clients::TEXT_PREFIX;
 use super::model::{Account, MessageId};
@@ -38,6 +38,7 @@ pub(super) fn check(run: &mut Run) -> Result<()> {
 
     run.audit_and_pause()?;
     run.sites.iter().try_for_each(remove_copies)?;
+    run.sites.iter().try_for_each(remove_former_stores)?;
     let purged_below = UNIX_EPOCH.elapsed()?.as_secs() + u64::from(LATER_S - READERS_S);
     purge_later(run)?;
 

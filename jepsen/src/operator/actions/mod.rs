@@ -31,7 +31,7 @@ use super::interruption::{self, FAULTS, Interruption};
 use super::run::{Outage, Run};
 pub(super) use outages::end_outage;
 pub(super) use recovery::Backup;
-pub(super) use shell::{COPY_EXTENSION, remove_copies};
+pub(super) use shell::{COPY_EXTENSION, remove_copies, remove_former_stores};
 
 const FIRST_USERS: usize = 3;
 const DRAWS_MAX: usize = 1_000;

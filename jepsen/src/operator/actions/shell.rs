@@ -62,9 +62,17 @@ pub(super) fn remove_copy_if_named(site: &Site, home: &Path, repair: &str) -> Re
 }
 
 pub(in crate::operator) fn remove_copies(site: &Site) -> Result<()> {
-    let is_copy = |name: &str| Path::new(name).extension().is_some_and(|it| it == COPY_EXTENSION);
+    remove_directories(site, &|name| Path::new(name).extension().is_some_and(|it| it == COPY_EXTENSION))
+}
+
+/// The manual leaves it to the operator to remove what `roost adopt` has set aside.
+pub(in crate::operator) fn remove_former_stores(site: &Site) -> Result<()> {
+    remove_directories(site, &|name| name == "..roost-former")
+}
+
+fn remove_directories(site: &Site, is_wanted: &dyn Fn(&str) -> bool) -> Result<()> {
     for volume in site.mail_volumes() {
-        homes::find_directories(&volume, &is_copy)?.iter().try_for_each(|copy| remove(site, copy))?;
+        homes::find_directories(&volume, is_wanted)?.iter().try_for_each(|found| remove(site, found))?;
     }
     Ok(())
 }

@@ -35,3 +35,17 @@ fn a_cache_of_dovecot_in_a_deleted_folder_does_not_stop_the_encryption() {
     node.restart_with("[listen]", &format!("{keys}\n[listen]"));
     assert_eq!(node.roost(&["convert", ADA, "--to", "maildir", "--json"]).json()["converted"], 1);
 }
+
+#[test]
+fn a_configured_location_stays_a_maildir_in_which_dovecot_can_deliver() {
+    for to in ["sdbox", "mdbox"] {
+        let node = start_with_mail_keys("location = \"maildir:~/store\"\ncreate_at_location = true");
+        deliver(&node, ADA, "old");
+        node.roost(&["convert", ADA, "--to", to]).ok();
+
+        for name in ["cur", "new", "tmp"] {
+            let left = std::fs::read_dir(node.path("mail/example.org/ada/store").join(name));
+            assert_eq!(left.map(Iterator::count).ok(), Some(0), "{name} after a conversion to {to}");
+        }
+    }
+}

@@ -58,7 +58,7 @@ pub enum AccountError {
     OtherServer { user: String, why: Evidence },
     #[error("the account cannot be handed back in place, because {0}: use --to and a directory")]
     NotInPlace(String),
-    #[error("the account has not moved to the home of its new name yet: run `roost account relocate`")]
+    #[error("the account has not moved to its new home yet: run `roost account relocate`")]
     AwaitsRelocation,
     #[error("the account is on its way to or from another server: try again later")]
     InTransit,

@@ -153,6 +153,11 @@ async fn hand_back(
         return Ok((text, json!({ "handed_back": true })));
     }
 
+    // Dovecot, and a later adoption, would look in the user database's home and find nothing.
+    if services.lifecycle.has_new_home(&record.account).await.map_err(AdminError::try_again)? {
+        return Err(failure(AccountError::AwaitsRelocation));
+    }
+
     for _ in 0..ATTEMPTS {
         if let Some(done) = try_hand_back(context, user, args).await? {
             return Ok(done);

@@ -285,3 +285,29 @@ fn a_renamed_user_finds_her_mail_after_a_hand_back_in_place() {
     node.roost(&["adopt", "-A"]).ok();
     assert_eq!(node.inbox_subjects(GRACE), ["before"]);
 }
+
+#[test]
+fn an_account_that_has_yet_to_move_to_its_new_home_is_not_handed_back() {
+    // An empty field stands for the default home.
+    for (old, new) in [("", "mail/panel/ada"), ("mail/panel/ada", ""), ("mail/first/ada", "mail/second/ada")]
+    {
+        let node = Node::start();
+        let set_home = |home: &str| {
+            let field = if home.is_empty() { String::new() } else { node.path(home).display().to_string() };
+            node.set_users(format!("{ADA}:{{PLAIN}}secret::::{field}::\n"));
+        };
+        set_home(old);
+        node.deliver_to(ADA, "before");
+        set_home(new);
+
+        for words in [ALL_IN_PLACE, &["release", ADA, "--hand-back"]] {
+            assert!(node.roost(words).fails(75).contains("roost account relocate"));
+            assert_eq!(node.inbox_subjects(ADA), ["before"]);
+        }
+
+        node.roost(&["account", "relocate", ADA]).ok();
+        assert!(node.roost(ALL_IN_PLACE).ok().contains(if new.is_empty() { HOME } else { new }));
+        node.roost(&["adopt", "-A"]).ok();
+        assert_eq!(node.inbox_subjects(ADA), ["before"]);
+    }
+}

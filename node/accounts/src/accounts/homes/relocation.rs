@@ -266,6 +266,12 @@ impl AccountDirectory {
                 .is_some_and(|to| store().is_some_and(|from| from != to && self.crosses_mounts(&from, &to)))
     }
 
+    /// Like [`Self::is_named_elsewhere`], for the home alone.
+    pub fn has_new_home(&self, entry: &Entry, named: &UserRecord) -> bool {
+        let Some(home) = entry.stored().map(|placement| self.absolute(&placement.home)) else { return false };
+        self.wanted_location(entry, Some(named), &home).is_ok_and(|wanted| !self.is_same(&home, &wanted.home))
+    }
+
     /// Whether the account has been neither renamed, deleted nor moved since the plan was made.
     pub fn is_current(&self, plan: &Relocation) -> bool {
         let now = self.catalog.read().entry(&plan.entry.record.key);

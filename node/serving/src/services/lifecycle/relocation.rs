@@ -106,6 +106,16 @@ impl Lifecycle {
         self.threads.run(Whose::Node, IoClass::Command, compare).await.unwrap_or(true)
     }
 
+    /// Whether the user database names another home than the one that the account is in.
+    pub async fn has_new_home(&self, key: &UserName) -> Result<bool, AccountAdminError> {
+        let entry = self.directory.catalog.read().entry(key);
+        let Some(named) = self.named_user(&entry).await? else { return Ok(false) };
+
+        let directory = Arc::clone(&self.directory);
+        let compare = move || directory.has_new_home(&entry, &named);
+        Ok(self.threads.run(Whose::Node, IoClass::Command, compare).await?)
+    }
+
     /// What the user database says of the account, wherever it is now.
     async fn named_user(&self, entry: &Entry) -> Result<Option<UserRecord>, AccountAdminError> {
         let name = entry.record.name();

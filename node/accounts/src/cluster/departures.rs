@@ -27,7 +27,7 @@ pub enum HandoverOutcome {
 #[derive(Clone, Debug)]
 pub struct HandoverNotice {
     /// The handover waits until every session has dropped this sender at the end of its command.
-    pub _busy: Option<mpsc::Sender<Infallible>>,
+    pub busy: Option<mpsc::Sender<Infallible>>,
     pub outcome: watch::Receiver<Option<HandoverOutcome>>,
     pub clients_until: Instant,
 }
@@ -36,12 +36,17 @@ impl HandoverNotice {
     /// A notice for an account that has already moved. Nothing waits for the session.
     pub fn already_moved() -> Self {
         let (_, outcome) = watch::channel(Some(HandoverOutcome::Left));
-        Self { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT }
+        Self { busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT }
     }
 
     /// The deadline for the client to finish sending its command.
     pub fn clients_until(&self) -> Instant {
         self.clients_until
+    }
+
+    /// False for a session that joined the account after the handover had begun.
+    pub fn waits_for_session(&self) -> bool {
+        self.busy.is_some()
     }
 
     /// Whether the handover has been cancelled.
@@ -51,8 +56,8 @@ impl HandoverNotice {
 
     /// Signals that the session is at a command boundary, and waits for the outcome.
     pub async fn wait_for_outcome(self) -> HandoverOutcome {
-        let Self { _busy, mut outcome, .. } = self;
-        drop(_busy);
+        let Self { busy, mut outcome, .. } = self;
+        drop(busy);
         let known = outcome.wait_for(Option::is_some).await.map(|outcome| *outcome);
         // A closed channel means that the handover task is gone, which ends the attempt.
         known.ok().flatten().unwrap_or(HandoverOutcome::Cancelled)

@@ -22,7 +22,10 @@ use locking::LeaseState;
 use model::ownership::OwnerNode;
 use rpc::relay::{Login, MovedSession};
 use session::export::SessionExport;
-use session::{AuthRequest, BackendRequest, CloseReason, Input, Output, Session, SessionActivity};
+use session::{
+    AuthReply, AuthRequest, BackendReply, BackendRequest, CloseReason, Input, Output, Session,
+    SessionActivity,
+};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -151,7 +154,6 @@ impl ClientConnection {
         let mut last_input = time::now();
         self.backend.may_unauthenticate = self.resuming.connection.may_unauthenticate;
         self.backend.hidden_capabilities = self.resuming.connection.hidden_capabilities;
-        let taking_part = self.backend.joined.is_some();
 
         loop {
             if let Some(exit) = Box::pin(self.drain_output(&mut working, last_input)).await {
@@ -166,9 +168,6 @@ impl ClientConnection {
                 changes = self.backend.joined.as_ref().map(|joined| joined.account.watch());
                 // The account may have changed since the session got its first snapshot.
                 changes.iter_mut().for_each(watch::Receiver::mark_changed);
-                if changes.is_some() && !taking_part {
-                    self.bind_account();
-                }
             }
 
             if working.is_empty() && self.is_ready_for_handover() {
@@ -193,6 +192,10 @@ impl ClientConnection {
                         return SessionExit::Proxied(carried);
                     }
                     ControlFlow::Break(BackendOutcome::Answer(answer)) => {
+                        // The answer starts the commands that followed the login, unless the account is moving.
+                        if matches!(answer, BackendReply::Auth(AuthReply::LoggedIn(_))) {
+                            self.bind_account();
+                        }
                         self.session.handle(time::now(), Input::Answered(ticket, answer))
                     }
                     ControlFlow::Continue(more) => working.push(more),

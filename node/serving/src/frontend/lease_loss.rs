@@ -88,10 +88,17 @@ impl ClientConnection {
                 OutputPermission::Later if self.lease.warned => self.wait_for_lease_change().await,
                 // This output was requested after the warning, so send it and then end the session.
                 OutputPermission::No if self.lease.warned => self.kick_moved(),
-                OutputPermission::Marked | OutputPermission::Later | OutputPermission::No => return false,
+                OutputPermission::No => return self.has_missed_handover(),
+                OutputPermission::Marked | OutputPermission::Later => return false,
             }
         }
         true
+    }
+
+    /// Whether the account began to move while this session was opening it. Such a session starts no command here. It
+    /// only completes its login or resumption, from a state that was current after the client asked, and then follows.
+    fn has_missed_handover(&self) -> bool {
+        !self.backend.cut && self.handover.as_ref().is_some_and(|handover| !handover.waits_for_session())
     }
 
     async fn wait_for_lease_change(&mut self) {

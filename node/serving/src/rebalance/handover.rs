@@ -147,7 +147,7 @@ impl Services {
             // The session may have ended.
             let _ = sender.send(Some(if left { HandoverOutcome::Left } else { HandoverOutcome::Cancelled }));
         });
-        Some(HandoverNotice { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT })
+        Some(HandoverNotice { busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT })
     }
 
     /// Waits for any handover of the account to finish. Call this before starting work for it. A stopping
@@ -223,7 +223,7 @@ mod tests {
     async fn a_session_that_ends_is_not_waited_for() {
         let (sender, outcome) = watch::channel(None);
         let (busy, mut arrived) = mpsc::channel(1);
-        let handover = HandoverNotice { _busy: Some(busy), outcome, clients_until: time::now() };
+        let handover = HandoverNotice { busy: Some(busy), outcome, clients_until: time::now() };
         let (stays, ends) = (handover.clone(), handover.clone());
         drop((handover, ends));
         let arriving = tokio::spawn(stays.wait_for_outcome());

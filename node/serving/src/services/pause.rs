@@ -38,7 +38,7 @@ impl BucketPause {
         let outcome = watch::Sender::new(None);
         let (busy, arrived) = mpsc::channel(1);
         let notice = HandoverNotice {
-            _busy: Some(busy),
+            busy: Some(busy),
             outcome: outcome.subscribe(),
             clients_until: started + CLIENTS_WAIT,
         };

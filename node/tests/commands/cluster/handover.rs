@@ -1,6 +1,7 @@
 //! Account moves and rolling restarts with real processes, while clients are in IDLE (L-CN3).
 
 use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::fixtures::node::{SocketClient, eventually};
 use crate::fixtures::nodes::{Nodes, user};
@@ -51,6 +52,42 @@ fn idle_clients_are_notified_of_deliveries_after_their_account_has_moved() {
         client.request("DONE", "c OK ");
         client.request("d LOGOUT", "d OK ");
     }
+}
+
+/// A handover does not wait for a session that has opened the account, but has not been answered yet.
+#[test]
+fn a_login_succeeds_while_its_account_moves() {
+    const MOVES: usize = 30;
+
+    let nodes = Nodes::start(1);
+    let ada = user(0);
+    nodes.save(1, &ada, "Subject: first\r\n\r\nbody\r\n");
+    let first_owner = nodes.owner(1, &ada);
+
+    let log_in = |id: usize| {
+        let mut client = nodes.connect(id, "imap").unwrap();
+        let replies = client.request(&format!("a LOGIN {ada} secret\r\nb SELECT INBOX\r\nc LOGOUT"), "c OK ");
+        assert!(replies.contains("* 1 EXISTS") && replies.contains("b OK "), "{replies}");
+    };
+    let is_moving = AtomicBool::new(true);
+    std::thread::scope(|scope| {
+        for id in [1, 2, 3, 1, 2, 3] {
+            let (log_in, is_moving) = (&log_in, &is_moving);
+            scope.spawn(move || {
+                while is_moving.load(Ordering::Relaxed) {
+                    log_in(id);
+                }
+            });
+        }
+
+        let moved = (0..MOVES).filter(|step| {
+            let to = (first_owner + step) % 3 + 1;
+            nodes.roost_once(1, &["cluster", "move", &ada, &to.to_string()]).code == 0
+        });
+        let moved = moved.count();
+        is_moving.store(false, Ordering::Relaxed);
+        assert!(moved > MOVES / 2, "only {moved} moves succeeded");
+    });
 }
 
 #[test]

@@ -41,7 +41,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
       --repeat N      Run each test N times, side by side
       --gate          Leave out the tests that only the soak or qualification runs
   soak [--minutes N]  Run the tests that draw a seed, with fresh ones: one round, or rounds for N minutes
-  qualify [FILTER]    Run what takes hours: other filesystems, containers, outside clients, earlier releases, rustdoc
+  qualify [PART...]   Run what takes hours and has not passed yet: other filesystems, containers, outside clients, fuzzing
+  qualify --status    Show what has passed on the present state of the product's code
   release COMMIT      Add a commit to the list of releases and record its fixtures
   bench               Compare Roost with Debian's Dovecot (see bench --help)
   bench time-limits   Run the tests that have time limits one at a time, and enforce the limits
@@ -64,8 +65,8 @@ fn main() -> ExitCode {
         ["test", arguments @ ..] => test::run(&root, arguments),
         ["soak"] => soak::run(&root, Duration::ZERO),
         ["soak", "--minutes", minutes] => soak::minutes(minutes).and_then(|length| soak::run(&root, length)),
-        ["qualify"] => qualify::run(&root, ""),
-        ["qualify", filter] => qualify::run(&root, filter),
+        ["qualify", "--status"] => qualify::status(&root),
+        ["qualify", filters @ ..] => qualify::run(&root, filters),
         ["release", commit] => release::record(&root, commit),
         ["bench", "time-limits"] => bench::time_limits(&root),
         ["bench", options @ ..] => bench::run(&root, options),

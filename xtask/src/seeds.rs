@@ -49,6 +49,7 @@ fn parse(text: &str, tests: &[Job]) -> Result<Vec<Job>> {
         let test = tests.iter().find(|test| test.name == name);
         let mut job =
             test.with_context(|| format!("{LIST} names {name}, but there is no such test"))?.clone();
+        job.is_replay = true;
         for word in words {
             let (variable, value) =
                 word.split_once('=').with_context(|| format!("{LIST}: {word} is not VARIABLE=VALUE"))?;

@@ -42,6 +42,8 @@ pub(crate) struct Job {
     pub(crate) name: String,
     pub(crate) lane: Lane,
     pub(crate) suite: Suite,
+    /// True if the job repeats a seed that has failed.
+    pub(crate) is_replay: bool,
     pub(crate) environment: BTreeMap<String, String>,
     program: PathBuf,
     arguments: Vec<String>,
@@ -60,6 +62,13 @@ pub(crate) struct Outcome {
     pub(crate) output: String,
 }
 
+impl Outcome {
+    /// Why the test has left out all or some of its work.
+    pub(crate) fn skip_reasons(&self) -> Vec<&str> {
+        self.output.lines().filter_map(|line| line.strip_prefix(testkit::SKIPPED)).collect()
+    }
+}
+
 impl Job {
     pub(crate) fn new<'a>(
         name: &str,
@@ -73,6 +82,7 @@ impl Job {
             name: name.to_owned(),
             lane,
             suite: Suite::Gate,
+            is_replay: false,
             environment: BTreeMap::new(),
             program,
             arguments: arguments.into_iter().map(str::to_owned).collect(),

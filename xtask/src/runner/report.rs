@@ -37,8 +37,7 @@ impl Report {
         if outcome.took >= SHOWN_FROM {
             println!("ok   {times}  {name}");
         }
-        let reasons: Vec<&str> =
-            outcome.output.lines().filter_map(|line| line.strip_prefix(testkit::SKIPPED)).collect();
+        let reasons = outcome.skip_reasons();
         *if reasons.is_empty() { &mut self.passed } else { &mut self.skipped } += 1;
         for reason in reasons {
             self.skips.entry(reason.to_owned()).or_default().insert(name.clone());

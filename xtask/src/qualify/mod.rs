@@ -1,14 +1,21 @@
 //! Qualification: the checks before a release that take hours, or need more than the gate installs.
 //!
-//! They are other filesystems, NFS guests, containers, outside clients, earlier releases, and the long tests that do the
-//! same on every run. Rustdoc, the doc tests and the seeded bugs' lint and tests are here too.
+//! They are other filesystems, NFS guests, containers, outside clients, earlier releases, fuzzing, and the long tests that do
+//! the same on every run. Rustdoc, the doc tests and the seeded bugs' lint and tests are here too.
+//!
+//! A job that has passed on the present state of the product's code does not run again.
+
+mod fuzz;
+mod ledger;
+mod parts;
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 
+use self::ledger::Ledger;
 use crate::runner::{self, Job, Limits, Report, Selection, Suite};
-use crate::{ci, packages, registries, release, seeds, suites, trixie, unpacked};
+use crate::{cargo, ci, packages, registries, release, seeds, suites, trixie, unpacked};
 
 /// `--examples` turns on the features of dev-dependencies, so this reuses the crates that clippy checked.
 const RUSTDOC: &str = "doc --workspace --no-deps --document-private-items --lib --examples --bin bench --bin simulate --bin xtask";
@@ -27,28 +34,73 @@ pub(crate) fn install(root: &Path) -> Result<()> {
     trixie::unpack_if_possible(root, &trixie::JMAP_APPLICATIONS)
 }
 
-/// Runs the jobs whose names contain `filter`. An empty one selects all.
-pub(crate) fn run(root: &Path, filter: &str) -> Result<()> {
-    ensure!(!filter.starts_with('-'), "unknown option {filter}; give a part of a test's name, or nothing");
-
-    let mut jobs = checks(root);
-    if !jobs.iter().any(|check| check.name == filter) {
-        let tests = ci::with_packages(root, || runner::build_tests(root, &Selection::All))?;
-        jobs.extend(with_seeds(&tests, seeds::replays(root, &tests)?));
+/// Runs the selected jobs that have not passed yet. Without a filter, it selects all.
+pub(crate) fn run(root: &Path, filters: &[&str]) -> Result<()> {
+    if let Some(option) = filters.iter().find(|filter| filter.starts_with('-')) {
+        bail!("unknown option {option}; name parts or tests, or nothing");
     }
-    let mut jobs = matching(jobs, filter)?;
+
+    let state = ledger::product_state(root)?;
+    let mut ledger = open_ledger(root, &state)?;
+    let all = all_jobs(root)?;
+    let mut jobs = matching(&all, filters)?;
+    jobs.retain(|job| !ledger.has_passed(job));
 
     if jobs.iter().any(|job| job.suite == Suite::Qualify) {
         install(root)?;
     }
+    if jobs.iter().any(|job| job.name.starts_with(fuzz::PREFIX)) {
+        fuzz::build(root)?;
+    }
     release::provide_previous(root, &mut jobs)?;
 
     let mut report = Report::default();
-    runner::run(root, jobs, Limits::qualification(), |outcome| report.add(outcome))?;
+    runner::run(root, jobs, Limits::qualification(), |outcome| {
+        // Tests start programs from the working tree, and some build them.
+        let is_same_state = ledger::product_state(root).is_ok_and(|now| now == state);
+        if !is_same_state {
+            println!("the product's code has changed, so this result is not recorded:");
+        } else if let Err(error) = ledger.add(&outcome) {
+            println!("this result is not recorded: {error:#}");
+        }
+        report.add(outcome);
+    })?;
 
     print!("{}", report.costs);
     seeds::record(root, &report)?;
-    report.conclude()
+    let concluded = report.conclude();
+    let status = conclude(&all, &ledger, &state);
+
+    concluded.and(if filters.is_empty() { status } else { Ok(()) })
+}
+
+/// Reports what has passed, and fails unless that is everything.
+pub(crate) fn status(root: &Path) -> Result<()> {
+    let state = ledger::product_state(root)?;
+    conclude(&all_jobs(root)?, &open_ledger(root, &state)?, &state)
+}
+
+fn conclude(jobs: &[Job], ledger: &Ledger, state: &str) -> Result<()> {
+    println!("\nqualification of the product's code in state {state}\n{}", parts::table(jobs, ledger));
+
+    let open = jobs.iter().filter(|job| !ledger.has_passed(job)).count();
+    ensure!(open == 0, "{open} of {} jobs have yet to pass; `cargo xtask qualify` runs them", jobs.len());
+    println!("all jobs have passed");
+    Ok(())
+}
+
+fn open_ledger(root: &Path, state: &str) -> Result<Ledger> {
+    let commit = release::git(root, &["describe", "--always", "--dirty", "--exclude=*"])?;
+    Ledger::open(&cargo::target_directory(root).join("qualification"), state, commit)
+}
+
+fn all_jobs(root: &Path) -> Result<Vec<Job>> {
+    let tests = ci::with_packages(root, || runner::build_tests(root, &Selection::All))?;
+
+    let mut jobs = checks(root);
+    jobs.extend(with_seeds(&tests, seeds::replays(root, &tests)?));
+    jobs.extend(fuzz::jobs(root)?);
+    Ok(jobs)
 }
 
 fn checks(root: &Path) -> Vec<Job> {
@@ -66,13 +118,17 @@ fn with_seeds(tests: &[Job], replays: Vec<Job>) -> Vec<Job> {
     fresh.chain(replays.into_iter().filter(|replay| !seeds::is_replayed_by_gate(replay))).collect()
 }
 
-fn matching(mut jobs: Vec<Job>, filter: &str) -> Result<Vec<Job>> {
-    jobs.retain(|job| job.name.contains(filter));
-    ensure!(
-        !jobs.is_empty(),
-        "no test of qualification has {filter} in its name; `cargo xtask test` runs any test"
-    );
-    Ok(jobs)
+fn matching(jobs: &[Job], filters: &[&str]) -> Result<Vec<Job>> {
+    for filter in filters {
+        ensure!(
+            jobs.iter().any(|job| parts::is_selected(job, filter)),
+            "{filter} is no part of qualification, and in the name of none of its tests; `cargo xtask test` runs any test"
+        );
+    }
+
+    let is_selected =
+        |job: &&Job| filters.is_empty() || filters.iter().any(|filter| parts::is_selected(job, filter));
+    Ok(jobs.iter().filter(is_selected).cloned().collect())
 }
 
 #[cfg(test)]
@@ -93,7 +149,7 @@ mod tests {
 
         let mut jobs = checks(Path::new("."));
         jobs.extend(with_seeds(&tests, replays));
-        matching(jobs, filter)
+        matching(&jobs, &[filter])
     }
 
     fn names(filter: &str) -> Vec<String> {
@@ -126,6 +182,7 @@ mod tests {
     #[test]
     fn a_filter_selects_checks_too_and_must_match() {
         assert_eq!(names("rustdoc"), ["cargo/rustdoc"]);
+        assert_eq!(names("long-tests"), ["a::long", "a::long"]);
         assert!(selected("a::short").is_err() && selected("a::random").is_err());
     }
 }

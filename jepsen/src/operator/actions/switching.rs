@@ -38,6 +38,8 @@ pub(super) fn go_back(run: &mut Run) -> Result<Step> {
     let before: Vec<_> =
         people.iter().map(|person| run.clients.mailboxes(site, person)).collect::<Result<_>>()?;
 
+    // A hand-back is refused while an account is not in the home that its user has.
+    run.sites[site].roost("account relocate -A")?;
     run.sites[site].roost("release -A --hand-back")?;
     run.model().hand_back(site);
     if run.sites[site].settings.format != "maildir" {

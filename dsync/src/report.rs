@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use model::count::counted_as;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,15 +123,23 @@ impl Report {
             }
         }
         if self.elsewhere > 0 {
-            let _ =
-                writeln!(text, "{} messages are in other mailboxes here, and are not copied", self.elsewhere);
+            let _ = writeln!(
+                text,
+                "{} not copied",
+                counted_as(
+                    self.elsewhere,
+                    "message is in another mailbox here, and is",
+                    "messages are in other mailboxes here, and are"
+                )
+            );
         }
 
         let Self { messages, flags, removals, unchanged, .. } = self;
         let size = size(self.bytes);
         let _ = writeln!(
             text,
-            "all: {messages} new ({size}), {flags} with other flags, {removals} removed; {unchanged} mailboxes as they were"
+            "all: {messages} new ({size}), {flags} with other flags, {removals} removed; {}",
+            counted_as(unchanged, "mailbox as it was", "mailboxes as they were")
         );
         text
     }

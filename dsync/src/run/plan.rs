@@ -6,6 +6,7 @@ use std::sync::Arc;
 use account::api::AccountResponse;
 use account::api::import::{ImportChanges, ImportNote};
 use account::{MailboxView, MessageView, Snapshot};
+use model::count::counted_as;
 use model::{EntryId, MailboxId, MailboxName, SpecialUse, wildcard};
 
 use super::views::Originals;
@@ -383,7 +384,12 @@ fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<Mailbo
 }
 
 fn postponed(removals: u32, unread: &str) -> String {
-    format!("{removals} messages were not found there, and stay here until {unread} can be read")
+    let kept = counted_as(
+        removals,
+        "message was not found there, and stays",
+        "messages were not found there, and stay",
+    );
+    format!("{kept} here until {unread} can be read")
 }
 
 pub(super) fn report(

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use account::inspect::offline::OfflineAccount;
 use account::{MailboxView, MessageView, OpenError};
+use model::count::counted;
 use model::{Flag, MailboxName};
 use store::format::dbox::{DboxKind, Origin};
 
@@ -54,9 +55,9 @@ pub(crate) fn survey(account: &OfflineAccount, path: &Path) -> SourceSurvey {
     let unnamed = (account.unnamed > 0).then(|| SkippedMailbox {
         path: path.display().to_string(),
         why: format!(
-            "{} messages that other programs delivered are not in the account yet: open the \
+            "the account has yet to take in {} that other programs delivered: open the \
              account once on its own node, or name its Maildir",
-            account.unnamed
+            counted(account.unnamed, "message")
         ),
         is_error: true,
     });

@@ -5,6 +5,7 @@
 //! what an operation does and of how it merges with concurrent operations from other sites (R-OP2).
 
 pub mod clock;
+pub mod count;
 pub mod epoch;
 pub mod flag;
 pub mod ids;

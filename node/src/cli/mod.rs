@@ -34,6 +34,7 @@ mod sites;
 mod stand_ins;
 mod table;
 pub(crate) mod target;
+mod total;
 mod typed_time;
 #[cfg(test)]
 mod wire_tests;

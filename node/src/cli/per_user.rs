@@ -6,7 +6,7 @@
 //! - The JSON output of all steps is one value.
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use auth::UserRecord;
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use super::forward::next_event;
 use super::json_merge::{JsonMerger, object_entry};
 use super::output::{Context, Output};
 use super::select_users::SelectedUsers;
+use super::total::Tally;
 use crate::admin::routing::CommandPlacement;
 use crate::admin::users::OpenAccount;
 use crate::admin::{AccountOperation, AdminError, ErrorKind, relocation, routing};
@@ -44,7 +45,8 @@ pub(crate) struct MergedOutput {
     out: Output,
     shape: OutputShape,
     merger: Mutex<JsonMerger>,
-    has_printed: AtomicBool,
+    /// How often a step has printed something. Output from before a forwarded step counts once.
+    prints: AtomicUsize,
 }
 
 impl MergedOutput {
@@ -52,17 +54,26 @@ impl MergedOutput {
         let merger =
             if shape == OutputShape::List { JsonMerger::new('[', ']') } else { JsonMerger::new('{', '}') };
         let has_printed = context.forwarded().is_some_and(|forwarded| forwarded.continued);
-        Self { out: context.out.clone(), shape, merger: merger.into(), has_printed: has_printed.into() }
+        Self {
+            out: context.out.clone(),
+            shape,
+            merger: merger.into(),
+            prints: usize::from(has_printed).into(),
+        }
     }
 
     /// Whether any step has printed something, on any node.
     pub(crate) fn has_printed(&self) -> bool {
-        self.has_printed.load(Ordering::Relaxed)
+        self.prints() > 0
+    }
+
+    fn prints(&self) -> usize {
+        self.prints.load(Ordering::Relaxed)
     }
 
     pub(crate) async fn print(&self, text: impl Into<Bytes>) -> Result<(), AdminError> {
         let text = text.into();
-        self.has_printed.fetch_or(!text.is_empty(), Ordering::Relaxed);
+        self.prints.fetch_add(usize::from(!text.is_empty()), Ordering::Relaxed);
         self.out.print(text).await
     }
 
@@ -113,31 +124,42 @@ pub(crate) async fn for_each_user(
     let forwards = chosen.many && context.forwarded().is_none();
     let is_spread = forwards && !chosen.are_local(context);
     let label = if is_spread { Some("all users") } else { label };
-    let SelectedUsers { users, many, mut failure, .. } = chosen;
-    let total = users.len() as u64;
+    let SelectedUsers { users, many, mut failure, total, .. } = chosen;
+    let user_count = users.len() as u64;
 
     let mut exit = Exit::Ok;
+    let mut tally = Tally::default();
     let mut visited = HashSet::new();
     for (done, selected) in (1..).zip(users) {
         let user = selected.name().to_string();
+        let prints_before = output.prints();
         let ended = match selected.find(context).await {
-            Ok(None) => Ok(Exit::Ok),
+            Ok(None) => Ok(None),
             // The user database also lists aliases.
-            Ok(Some(record)) if !visited.insert(record.account.clone()) => Ok(Exit::Ok),
-            Ok(Some(record)) if forwards => step_at_owner(context, record, output, step).await,
-            Ok(Some(record)) => step(record).await,
+            Ok(Some(record)) if !visited.insert(record.account.clone()) => Ok(None),
+            Ok(Some(record)) if forwards => step_at_owner(context, record, output, step).await.map(Some),
+            Ok(Some(record)) => step(record).await.map(Some),
             Err(error) => Err(error),
         };
 
         match ended {
+            Ok(None) => {}
             // Another node rejects the arguments, and would do so for each of its users.
-            Ok(usage @ Exit::Error(ErrorKind::Usage)) => {
+            Ok(Some(usage @ Exit::Error(ErrorKind::Usage))) => {
                 exit = usage;
                 break;
             }
-            Ok(ended) => exit = exit.and(ended),
+            Ok(Some(ended)) => {
+                exit = exit.and(ended);
+                match ended {
+                    _ if output.prints() > prints_before => tally.listed += 1,
+                    Exit::Ok => tally.unlisted += 1,
+                    _ => tally.failed += 1,
+                }
+            }
             Err(error) if !many => return Err(error),
             Err(error) => {
+                tally.failed += 1;
                 let error = error.for_user(&user);
                 context.warn(&error).await?;
                 if output.shape == OutputShape::MapWithErrors
@@ -151,13 +173,20 @@ pub(crate) async fn for_each_user(
         }
 
         if many && let Some(label) = label {
-            context.progress(done, total, "accounts", label).await?;
+            context.progress(done, user_count, "accounts", label).await?;
         }
     }
 
     if output.shape != OutputShape::Plain {
         let end = output.merger.lock().end();
         output.print(end).await?;
+    }
+    if let Some(total) = total
+        && forwards
+        && !context.json
+        && exit != Exit::Error(ErrorKind::Usage)
+    {
+        output.print(total.line(&tally)).await?;
     }
 
     if visited.is_empty() && exit == Exit::Ok {
@@ -228,8 +257,10 @@ pub(crate) async fn report_each_user(
 
             if is_map {
                 output.entry(&object_entry(&user, &value)).await?;
+            } else if context.json {
+                context.out.value(&value).await?;
             } else {
-                context.respond(text, value).await?;
+                output.print(text).await?;
             }
             Ok(exit)
         }

@@ -10,6 +10,9 @@ use replication::metrics::MetricSink;
 use crate::telemetry::metrics::Metrics;
 
 const UPDATE: &str = "ROOST_UPDATE_DOCS=1 cargo xtask test cli::reference";
+const SELECTION: &str = "Instead of USER, many commands take `-A` (`--all`) for all users, or `-u PATTERN` (`--user`) for those \
+that match a pattern such as `'*@example.org'`.\nA command that changes or checks mail then lists only the accounts that \
+differ, and ends with a total. With `--json`, it has an entry for each account.";
 
 fn check(file: &str, title: &str, body: &str) {
     let page = format!("# {title}\n\n<!-- Generated from the source by `{UPDATE}`. -->\n\n{body}");
@@ -30,7 +33,17 @@ fn the_configuration_reference_is_current() {
 fn the_command_reference_is_current() {
     fn section(command: &clap::Command, name: &str) -> String {
         let mut named = command.clone().bin_name(name).disable_help_flag(true).disable_help_subcommand(true);
-        let own = format!("\n## {name}\n\n```text\n{}```\n", named.render_long_help());
+        let selects_users = command
+            .get_arguments()
+            .any(|argument| argument.get_id() == "pattern" && argument.get_short() == Some('u'));
+        let mut selection = "";
+        if selects_users {
+            named =
+                named.mut_arg("all", |all| all.hide(true)).mut_arg("pattern", |pattern| pattern.hide(true));
+            selection = "Takes `-A` and `-u`.\n\n";
+        }
+
+        let own = format!("\n## {name}\n\n{selection}```text\n{}```\n", named.render_long_help());
         let inner = command.get_subcommands().filter(|inner| !inner.is_hide_set());
         inner.fold(own, |all, inner| all + &section(inner, &format!("{name} {}", inner.get_name())))
     }
@@ -38,7 +51,7 @@ fn the_command_reference_is_current() {
     check(
         "commands.md",
         "Command reference",
-        &format!("The options of `roost` apply to every command.\n{sections}"),
+        &format!("The options of `roost` apply to every command.\n\n{SELECTION}\n{sections}"),
     );
 }
 

@@ -6,6 +6,7 @@ use model::ownership::OwnerNode;
 use model::user::account_id;
 use model::user_pattern;
 
+use super::total::Total;
 use crate::admin::listing::{FoundUser, Listing};
 use crate::admin::users::is_pattern;
 use crate::admin::{AdminContext, AdminError, ErrorKind};
@@ -44,6 +45,8 @@ pub(crate) struct SelectedUsers {
     /// True for `-A` or a wildcard pattern, even if only one user matches. The output then names each user.
     pub(crate) many: bool,
     pub(crate) rest: Vec<String>,
+    /// The last line of a command that prints nothing for an account that needed nothing.
+    pub(crate) total: Option<Total>,
 }
 
 pub(crate) enum SelectedUser {
@@ -91,6 +94,10 @@ impl SelectedUser {
 }
 
 impl SelectedUsers {
+    pub(crate) fn with_total(self, total: Total) -> Self {
+        Self { total: Some(total), ..self }
+    }
+
     /// Makes a wildcard skip the accounts without a user. Their mail is changed only if they are named.
     pub(crate) fn only_current(mut self) -> Self {
         for user in &mut self.users {
@@ -131,6 +138,7 @@ pub(crate) async fn resolve_users(
     place: UserPosition,
 ) -> Result<SelectedUsers, AdminError> {
     let one = |user, rest: &[String]| SelectedUsers {
+        total: None,
         users: vec![SelectedUser::Found(user)],
         failure: None,
         many: false,
@@ -185,5 +193,5 @@ async fn matching(
             .unwrap_or_else(|| AdminError::new(ErrorKind::NoUser, format!("no user matches {pattern}"))));
     }
 
-    Ok(SelectedUsers { users, failure, many: true, rest: words.to_vec() })
+    Ok(SelectedUsers { users, failure, many: true, rest: words.to_vec(), total: None })
 }

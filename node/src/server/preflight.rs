@@ -8,6 +8,7 @@ use std::sync::Arc;
 use auth::PassdbOptions;
 use auth::passdb::PasswdFile;
 use config::{Config, Endpoint};
+use model::count::counted;
 use nfs_compat::{DiskFs, EntryKind, Fs};
 use nix::unistd::{AccessFlags, access};
 
@@ -301,7 +302,8 @@ impl PreflightReport {
         let locked_out = self.locked_out;
         if locked_out > 0 {
             self.warnings.push(format!(
-                "{locked_out} of {users} users cannot log in because of a mistake in their line"
+                "{locked_out} of {users} cannot log in because of a mistake in their line",
+                users = counted(users, "user")
             ));
         }
 

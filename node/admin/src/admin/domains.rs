@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use auth::UserName;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
+use model::count::counted_as;
 use model::user_pattern::ascii_domain;
 use serde::Serialize;
 
@@ -127,7 +128,11 @@ impl DomainReport {
         let count = self.problems.len();
         Err(AdminError::new(
             kind,
-            format!("{count} accounts stay as they are:\n{}", self.problems.join("\n")),
+            format!(
+                "{}:\n{}",
+                counted_as(count, "account stays as it is", "accounts stay as they are"),
+                self.problems.join("\n")
+            ),
         ))
     }
 

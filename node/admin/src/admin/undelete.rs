@@ -17,6 +17,7 @@ use auth::UserRecord;
 use backup::AccountKey;
 use catalog::{Deletion, Generation};
 use model::EntryId;
+use model::count::counted;
 use replication::AUDIT;
 use replication::host::Replica as _;
 use schemars::JsonSchema;
@@ -87,7 +88,8 @@ impl AccountOperation for UndeleteAccount {
         if lacking > 0 {
             let kept_in = remains.directory.display();
             let why = format!(
-                "{name} is back without {lacking} messages that cannot be read; its former files are in {kept_in}"
+                "{name} is back without {lacking} that cannot be read; its former files are in {kept_in}",
+                lacking = counted(lacking, "message")
             );
             return Err(AdminError::new(ErrorKind::Data, why));
         }

@@ -8,6 +8,7 @@ use account::inspect::altmove;
 use auth::UserRecord;
 use clap::Args;
 use futures::FutureExt as _;
+use model::count::counted;
 use serde_json::json;
 use store::format::dbox::altmove::{AltMove, AltMoveDirection, AltMoveProgress, recognise_volume};
 
@@ -18,6 +19,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -68,7 +70,13 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, A
             };
 
             match moved {
-                Some(moved) => Ok(Some(summarize(&user, &moved, args.reverse))),
+                Some(moved) => {
+                    let mut outcome = summarize(&user, &moved, args.reverse);
+                    if many && moved.files == 0 && moved.damaged.is_empty() {
+                        outcome.text.clear();
+                    }
+                    Ok(Some(outcome))
+                }
                 None if many => Ok(None),
                 None => {
                     let why = "only an mdbox or sdbox that Roost writes has an alternative storage";
@@ -81,7 +89,7 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, A
         }
         .boxed()
     };
-    report_each_user(context, chosen, Some("altmove"), &turn).await
+    report_each_user(context, chosen.with_total(Total::Changes), Some("altmove"), &turn).await
 }
 
 /// Moves go to the alternative storage if `before` is given, and back otherwise. Moving back needs no path,
@@ -210,7 +218,10 @@ fn summarize(
     is_back: bool,
 ) -> UserOutcome {
     let way = if is_back { "back from" } else { "to" };
-    let mut text = format!("{user}: {files} files of {bytes} bytes moved {way} the alternative storage\n");
+    let mut text = format!(
+        "{user}: {files} of {bytes} bytes moved {way} the alternative storage\n",
+        files = counted(files, "file")
+    );
     let damaged: Vec<_> = damaged.iter().map(|file| file.display().to_string()).collect();
     for file in &damaged {
         text.push_str(&format!(

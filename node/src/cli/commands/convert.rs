@@ -7,6 +7,7 @@ use account::handle::AccountHandle;
 use auth::UserRecord;
 use clap::{Args, ValueEnum};
 use futures::FutureExt as _;
+use model::count::{counted, counted_as};
 use serde_json::json;
 use store::format::dbox::DboxKind;
 
@@ -17,6 +18,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::volume::io_pool::IoClass;
 
 /// Change the format, compression or encryption of stored mail
@@ -71,6 +73,7 @@ pub(crate) async fn run(context: &Context, args: &ConvertArgs) -> Result<Exit, A
     });
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
 
+    let many = chosen.many;
     let turn = |record: UserRecord| {
         async move {
             let one = context.open(&record).await?;
@@ -80,11 +83,17 @@ pub(crate) async fn run(context: &Context, args: &ConvertArgs) -> Result<Exit, A
                 let remove = move || account.files().remove_dovecots_caches();
                 one.account.run_io(IoClass::Command, remove).await?.map_err(AdminError::try_again)?;
             }
-            Ok(Some(summarize(one.name(), progress)))
+
+            let has_converted = progress.converted > 0;
+            let mut outcome = summarize(one.name(), progress);
+            if many && !has_converted && outcome.exit == Exit::Ok {
+                outcome.text.clear();
+            }
+            Ok(Some(outcome))
         }
         .boxed()
     };
-    report_each_user(context, chosen, Some("convert"), &turn).await
+    report_each_user(context, chosen.with_total(Total::Changes), Some("convert"), &turn).await
 }
 
 pub(super) async fn convert(
@@ -124,16 +133,20 @@ pub(super) async fn convert(
 
 fn summarize(user: &str, progress: ConversionProgress) -> UserOutcome {
     let ConversionProgress { total, converted, bytes, unreadable, unknown_files, .. } = progress;
-    let mut text = format!("{user}: {converted} of {total} messages converted, {bytes} bytes\n");
+    let mut text = format!(
+        "{user}: {converted} of {total} converted, {bytes} bytes\n",
+        total = counted(total, "message")
+    );
     if !unreadable.is_empty() {
         text += &format!(
-            "{user}: {} messages are missing or damaged, so the old files are kept: see `roost verify {user}`\n",
-            unreadable.len()
+            "{user}: {} missing or damaged, so the old files are kept: see `roost verify {user}`\n",
+            counted_as(unreadable.len(), "message is", "messages are")
         );
     }
     if unknown_files > 0 {
         text += &format!(
-            "{user}: {unknown_files} files in the old Maildir are not in the account: store them with `roost save`\n"
+            "{user}: the account lacks {} of the old Maildir: use `roost save`\n",
+            counted(unknown_files, "file")
         );
     }
 

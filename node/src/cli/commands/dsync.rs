@@ -12,6 +12,7 @@ use dsync::DsyncMode;
 use dsync::report::Report;
 use dsync::run::SyncJob;
 use futures::FutureExt as _;
+use model::count::{counted, counted_as};
 use nfs_compat::{DiskFs, Fs as _};
 use replication::compare::plan::{SitePlan, SyncBacklog};
 use serde_json::json;
@@ -25,6 +26,7 @@ use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::prompt;
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::time;
 
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
@@ -175,7 +177,7 @@ pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exi
         async move {
             let one = context.open(&record).await?;
             if let Some(site) = peer_site(context, source)? {
-                return with_site(context, &one, command, site).await.map(Some);
+                return with_site(context, &one, command, site, many).await.map(Some);
             }
 
             let report = copy(context, &one, command).await?;
@@ -184,12 +186,20 @@ pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exi
             }
 
             let heading = if many { format!("{}\n", one.name()) } else { String::new() };
-            Ok(Some(UserOutcome { text: heading + &report.text(), value: json!(report), exit: Exit::Ok }))
+            let is_idle = report.is_empty() && report.elsewhere == 0;
+            let text = if many && is_idle { String::new() } else { heading + &report.text() };
+            Ok(Some(UserOutcome { text, value: json!(report), exit: Exit::Ok }))
         }
         .boxed()
     };
 
-    let exit = report_each_user(context, chosen, None, &step).await?;
+    let exit = report_each_user(
+        context,
+        chosen.with_total(Total::of_changes(matches!(command, DsyncCommand::Plan(_)))),
+        None,
+        &step,
+    )
+    .await?;
     Ok(exit.and(*skipped.lock()))
 }
 
@@ -214,11 +224,13 @@ async fn with_site(
     one: &OpenAccount,
     command: &DsyncCommand,
     site: &str,
+    is_one_of_many: bool,
 ) -> Result<UserOutcome, AdminError> {
     let replicator = &context.running.replicator;
     let unreachable = |why| AdminError::try_again(format!("site {site}: {why}"));
     let (mut level, mut cost) =
         replicator.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
+    let was_same = level.missing() == 0;
     let may_remove_many = match command {
         DsyncCommand::Plan(_) => None,
         DsyncCommand::Sync(args) | DsyncCommand::Mirror(args) => Some(args.yes),
@@ -262,13 +274,19 @@ async fn with_site(
     let plan = if is_plan { Some(plan(context, one, site).await?) } else { None };
     let text = if level.missing() == 0 {
         blocked.clear();
-        format!("{}: the same here and at site {site}\n", one.name())
+        if is_one_of_many && was_same {
+            String::new()
+        } else {
+            format!("{}: the same here and at site {site}\n", one.name())
+        }
     } else {
         let SyncBacklog { to_send, to_receive, awaited_there, awaited_here, seen_there: _ } = &level;
         let counts = format!(
-            "{}: site {site} lacks {to_send} changes and the text of {awaited_there} messages; this site lacks {to_receive} and \
+            "{}: site {site} lacks {to_send} and the text of {awaited_there}; this site lacks {to_receive} and \
              {awaited_here}\n",
             one.name(),
+            to_send = counted(to_send, "change"),
+            awaited_there = counted(awaited_there, "message")
         );
         counts
             + &plan.as_ref().map_or_else(String::new, |plan| describe_plan(site, plan, &level))
@@ -314,7 +332,8 @@ fn describe_plan(site: &str, plan: &PeerSyncPlan, level: &SyncBacklog) -> String
             lines = format!("nothing of this is taken in now: {why}\n");
         }
         if pending > 0 {
-            lines += &format!("{pending} messages get their text\n");
+            lines +=
+                &format!("{}\n", counted_as(pending, "message gets its text", "messages get their text"));
         }
         match report.is_empty() {
             true if pending == 0 => lines += "nothing that users see\n",
@@ -333,7 +352,8 @@ fn describe_removals(site: &str, blocked: &[BlockedRemoval]) -> String {
     let line = |BlockedRemoval { mailbox, messages, of, whole }: &BlockedRemoval| {
         let whole = if *whole { ", and the mailbox" } else { "" };
         format!(
-            "site {site} would remove {messages} of {of} messages in {mailbox}{whole}, and does not know who did\n"
+            "site {site} would remove {messages} of {of} in {mailbox}{whole}, and does not know who did\n",
+            of = counted(of, "message")
         )
     };
     blocked.iter().map(line).collect()

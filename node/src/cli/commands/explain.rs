@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use clap::Args;
+use model::count::counted;
 use model::user::account_id;
 use nfs_compat::{EntryKind, Fs};
 use serde_json::json;
@@ -81,8 +82,10 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, A
         let messages = snapshot.messages;
         let mailboxes = snapshot.mailboxes.len();
         text.push_str(&format!(
-            "records {}\nmessages {messages} in {mailboxes} mailboxes, {} bytes\n",
-            snapshot.lsn, snapshot.used_bytes
+            "records {}\nmessages {messages} in {mailboxes}, {} bytes\n",
+            snapshot.lsn,
+            snapshot.used_bytes,
+            mailboxes = counted(mailboxes, "mailbox")
         ));
     }
     if let Some(reason) = &closed {

@@ -10,6 +10,7 @@ use account::reader::Reader;
 use account::{MessageView, ReadError};
 use clap::Args;
 use model::VersionVector;
+use model::count::counted_as;
 use nfs_compat::Fs;
 use replication::agreement::Agreement;
 use serde_json::json;
@@ -89,13 +90,16 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Ad
     tracing::info!(target: replication::AUDIT, user = one.name(), messages, retained = args.retained, dir, "mail exported");
     context
         .respond(
-            format!("{messages} messages are in {dir}\n"),
+            format!("{messages} in {dir}\n", messages = counted_as(messages, "message is", "messages are")),
             json!({ "messages": messages, "missing": missing, "dir": dir }),
         )
         .await?;
 
     if missing > 0 {
-        let what = format!("{missing} messages are missing or damaged; the manifest lists them");
+        let what = format!(
+            "{missing} missing or damaged; see the manifest",
+            missing = counted_as(missing, "message is", "messages are")
+        );
         return Err(AdminError::new(ErrorKind::Data, what));
     }
     if is_behind {

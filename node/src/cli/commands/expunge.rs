@@ -10,6 +10,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::run_for_each;
 use crate::cli::select_users::{UserAndQuery, UserPosition, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::time;
 
 /// Expunge matching messages, regardless of their flags
@@ -49,11 +50,12 @@ pub(crate) async fn run(context: &Context, args: &ExpungeArgs) -> Result<Exit, A
 
     let many = chosen.many;
     let text = |reply: &MessagesExpunged| match &reply.dry_run {
+        None if many && reply.expunged == 0 => String::new(),
         None => format!("{} expunged", reply.expunged),
         Some(matches) if matches.is_empty() && !many => "0 would be expunged".to_owned(),
         Some(matches) => {
             matches.iter().map(|(name, count)| format!("{count} would be expunged from {name}\n")).collect()
         }
     };
-    run_for_each(context, chosen, &expunge, text).await
+    run_for_each(context, chosen.with_total(Total::of_changes(args.dry_run)), &expunge, text).await
 }

@@ -17,6 +17,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutput, for_each_account};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::time;
 
 #[derive(Debug, Subcommand)]
@@ -65,10 +66,16 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
     }
 
     let typed = ParsedQuery::parse(query, time::unix_s())?;
-    for_each_account(context, chosen, |one| {
+    let many = chosen.many;
+    for_each_account(context, chosen.with_total(Total::Changes), |one| {
         let typed = typed.clone();
         let flags = flags.clone();
-        async move { change(&one, &typed, edit, &flags).await }.boxed()
+        async move {
+            let changed = change(&one, &typed, edit, &flags).await?;
+            let text = if many && changed == 0 { String::new() } else { format!("{changed} changed") };
+            Ok(UserOutput { text, value: json!({ "changed": changed }) })
+        }
+        .boxed()
     })
     .await
 }
@@ -86,7 +93,7 @@ async fn change(
     typed: &ParsedQuery,
     edit: FlagEdit,
     flags: &[Flag],
-) -> Result<UserOutput, AdminError> {
+) -> Result<usize, AdminError> {
     let mut messages = 0;
     for found in search_account(one, typed).await? {
         for uids in found.uids().chunks(CHANGE_BATCH) {
@@ -97,5 +104,5 @@ async fn change(
             messages += uids.len();
         }
     }
-    Ok(UserOutput { text: format!("{messages} changed"), value: json!({ "changed": messages }) })
+    Ok(messages)
 }

@@ -11,6 +11,7 @@ use account::handle::AccountHandle;
 use account::owner::admin::verify::Problem;
 use auth::UserRecord;
 use futures::FutureExt as _;
+use model::count::counted;
 use model::user_pattern;
 use replication::agreement::Agreement;
 use serde_json::{Value, json};
@@ -88,7 +89,7 @@ pub(super) async fn with_handed_back(
 
     let mut chosen = match resolved {
         Err(error) if error.kind == ErrorKind::NoUser && !unlisted.is_empty() => {
-            SelectedUsers { users: Vec::new(), failure: None, many: true, rest: Vec::new() }
+            SelectedUsers { users: Vec::new(), failure: None, many: true, rest: Vec::new(), total: None }
         }
         resolved => resolved?,
     };
@@ -243,7 +244,7 @@ async fn try_hand_back(
 
     let location = staging.store.described();
     let messages = written.messages_of(&snapshot);
-    let mut text = format!("handed back {messages} messages in {location}\n");
+    let mut text = format!("handed back {messages} in {location}\n", messages = counted(messages, "message"));
     let encoding = release::encoding(context, args);
     if encoding.compression.is_some() {
         text += "the mail is compressed, so Dovecot needs its plugin for that\n";

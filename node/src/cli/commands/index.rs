@@ -6,6 +6,7 @@ use account::handle::AccountHandle;
 use account::reader::attachments::Coverage;
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
+use model::count::counted;
 use serde_json::json;
 
 use crate::admin::{AdminError, ErrorKind};
@@ -14,6 +15,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutput, for_each_account};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::volume::io_pool::IoClass;
 
 #[derive(Debug, Subcommand)]
@@ -60,7 +62,8 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
     }
 
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
-    for_each_account(context, chosen, |one| {
+    let many = chosen.many;
+    for_each_account(context, chosen.with_total(Total::Changes), |one| {
         async move {
             let messages = one.account.rescan().await?.messages;
             one.account.forget_failed_extractions();
@@ -69,16 +72,27 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
             if unreadable > 0 {
                 return Err(AdminError::new(
                     ErrorKind::TryAgain,
-                    format!("{unreadable} messages cannot be read, and are not indexed; run `roost verify`"),
+                    format!(
+                        "{unreadable} cannot be read or indexed; run `roost verify`",
+                        unreadable = counted(unreadable, "message")
+                    ),
                 ));
             }
 
-            let lacking = format!("the extraction of attachments has failed for {unextracted} messages");
+            let lacking = format!(
+                "the extraction of attachments has failed for {unextracted}",
+                unextracted = counted(unextracted, "message")
+            );
             let text = match coverage {
-                Coverage::Complete => format!("text index complete: {messages} messages, {indexed} added"),
+                Coverage::Complete if many && indexed == 0 => String::new(),
+                Coverage::Complete => format!(
+                    "text index complete: {messages}, {indexed} added",
+                    messages = counted(messages, "message")
+                ),
                 Coverage::FileFailed => {
                     format!(
-                        "text index: {messages} messages, {indexed} added; {lacking}, which the log names"
+                        "text index: {messages}, {indexed} added; {lacking}, which the log names",
+                        messages = counted(messages, "message")
                     )
                 }
                 Coverage::ExtractorFailed | Coverage::ExtractorDown => {
@@ -104,7 +118,11 @@ async fn rebuild(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError
             one.account.run_io(IoClass::Background, forget).await.map_err(AdminError::try_again)?;
 
             let messages = snapshot.messages;
-            let text = format!("rebuilt: {messages} messages in {} mailboxes", snapshot.mailboxes.len());
+            let text = format!(
+                "rebuilt: {messages} in {}",
+                counted(snapshot.mailboxes.len(), "mailbox"),
+                messages = counted(messages, "message")
+            );
             Ok(UserOutput {
                 text,
                 value: json!({ "messages": messages, "mailboxes": snapshot.mailboxes.len() }),

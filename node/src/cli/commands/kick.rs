@@ -1,6 +1,7 @@
 //! `roost kick` disconnects a user's sessions.
 
 use clap::Args;
+use model::count::counted;
 use serde_json::json;
 
 use crate::admin::revocation::EndAppSessions;
@@ -43,7 +44,6 @@ pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Admi
     } else {
         kick.run(context).await?
     };
-    let noun = if reply.kicked == 1 { "session" } else { "sessions" };
-    context.respond(format!("{} {noun} ended\n", reply.kicked), json!(reply)).await?;
+    context.respond(format!("{} ended\n", counted(reply.kicked, "session")), json!(reply)).await?;
     Ok(if reply.is_complete() { Exit::Ok } else { Exit::Error(ErrorKind::TryAgain) })
 }

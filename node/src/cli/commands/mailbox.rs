@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use auth::UserRecord;
 use clap::{Arg, Args, Subcommand};
 use futures::FutureExt as _;
+use model::count::counted;
 use serde_json::{Value, json};
 
 use crate::admin::mailboxes::{
@@ -205,7 +206,7 @@ pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Ex
         }
         MailboxCommand::Undelete(_) => {
             let text = |MailboxRestored { mailbox, messages }: &_| {
-                format!("{mailbox} is back with {messages} messages")
+                format!("{mailbox} is back with {messages}", messages = counted(messages, "message"))
             };
             run_for_each(context, chosen, &parse_undelete(&words)?, text).await
         }
@@ -245,7 +246,8 @@ fn deleted_line(held: &DeletedMailbox) -> String {
     let deleted = format::text(held.deleted);
     let kept_until = format::text(held.kept_until);
     format!(
-        "{mailbox}: {messages} messages, {bytes} bytes, deleted {deleted}, kept until {kept_until}, guid {guid}\n"
+        "{mailbox}: {messages}, {bytes} bytes, deleted {deleted}, kept until {kept_until}, guid {guid}\n",
+        messages = counted(messages, "message")
     )
 }
 

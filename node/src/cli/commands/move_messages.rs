@@ -11,6 +11,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::run_for_each;
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::time;
 
 /// Move messages to a mailbox of the same user
@@ -44,5 +45,10 @@ pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Admi
     // This error would repeat for every user.
     ParsedQuery::parse(query, time::unix_s())?;
     let verb = if args.keep { "copied" } else { "moved" };
-    run_for_each(context, chosen, &operation, move |reply| format!("{} {verb}", reply.moved)).await
+    let many = chosen.many;
+    run_for_each(context, chosen.with_total(Total::Changes), &operation, move |reply| match reply.moved {
+        0 if many => String::new(),
+        moved => format!("{moved} {verb}"),
+    })
+    .await
 }

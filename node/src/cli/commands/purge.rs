@@ -12,6 +12,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::run_for_each;
 use crate::cli::select_users::{SelectedUser, UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::time::trusted;
 use crate::volume::io_pool::{IoClass, Whose};
 
@@ -57,11 +58,16 @@ pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Adm
             .await?;
     }
 
-    run_for_each(context, chosen, &PurgeAccount, text).await
+    let many = chosen.many;
+    run_for_each(context, chosen.with_total(Total::Changes), &PurgeAccount, |purged| {
+        let is_idle = purged.bytes == 0 && purged.waiting_bytes == 0 && !purged.all_wait;
+        if many && is_idle { String::new() } else { text(purged) }
+    })
+    .await
 }
 
 fn text(&AccountPurged { bytes, waiting_bytes, all_wait, retained_bytes }: &AccountPurged) -> String {
-    let mut text = format!("{bytes} bytes are free\n");
+    let mut text = format!("{bytes} bytes freed\n");
     if retained_bytes > 0 {
         text += &format!("{retained_bytes} bytes of removed mail are kept, and can still be restored\n");
     }

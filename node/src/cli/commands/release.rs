@@ -8,6 +8,7 @@ use account::reader::Reader;
 use account::{MessageView, ReadError, Snapshot};
 use auth::UserRecord;
 use clap::{Args, ValueEnum};
+use model::count::counted;
 use model::{MailboxId, MailboxName};
 use serde_json::json;
 use store::body::Body;
@@ -167,7 +168,10 @@ pub(super) fn lost_messages(mut lost: Vec<String>, args: &ReleaseArgs) -> AdminE
     let also = if args.hand_back { ", and the user was not handed back" } else { "" };
     AdminError::new(
         ErrorKind::Data,
-        format!("the files of {count} messages are gone, so these were not exported{also}:\n{lost}"),
+        format!(
+            "the files of {count} are gone, so these were not exported{also}:\n{lost}",
+            count = counted(count, "message")
+        ),
     )
 }
 
@@ -203,7 +207,7 @@ pub(super) async fn export(
     let reader = one.reader()?;
     if snapshot.pending_uids > 0 {
         let message =
-            format!("{} messages are still waiting for their UIDs from another site", snapshot.pending_uids);
+            format!("another site has yet to give UIDs to {}", counted(snapshot.pending_uids, "message"));
         return Err(AdminError::try_again(message));
     }
 
@@ -264,13 +268,15 @@ pub(super) fn describe(snapshot: &Snapshot, written: &Written, to: Format, root:
 
     let scripts = (!snapshot.scripts.all.is_empty()).then(|| root.join(SCRIPTS));
     let text = format!(
-        "{messages} messages in {mailboxes} mailboxes are in {dir} now.\n{why}Dovecot 2.3 opens them with mail_location = {format}:{dir}{option}\n\
+        "{dir} now has {messages} in {mailboxes}.\n{why}Dovecot 2.3 opens them with mail_location = {format}:{dir}{option}\n\
          Dovecot 2.4 with mail_driver = {format}, mail_path = {dir}{setting} and no mail_inbox_path\n{}{}",
         special_uses(&uses),
         scripts.as_ref().map_or_else(String::new, |scripts| sieve_instructions(
             scripts,
             written.active_script.as_deref()
-        ))
+        )),
+        messages = counted(messages, "message"),
+        mailboxes = counted(mailboxes, "mailbox")
     );
     let value = json!({
         "format": format, "dir": dir.to_string(), "mailboxes": mailboxes, "messages": messages, "lost": written.lost,

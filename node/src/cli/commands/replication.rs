@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
+use model::count::counted;
 use replication::status::{AccountStatus, LevelStatus, SiteStatus};
 use serde_json::json;
 
@@ -254,7 +255,10 @@ fn peer_text(peer: &PeerSiteSummary, promote: bool) -> String {
                 (0, false) => "it is not known yet whether it lacks something".to_owned(),
                 (behind, _) => {
                     let least = if *is_known { "" } else { "at least " };
-                    format!("lacks changes of {least}{behind} accounts, the oldest of {lag_seconds:.1} s ago")
+                    format!(
+                        "lacks changes of {least}{behind}, the oldest of {lag_seconds:.1} s ago",
+                        behind = counted(behind, "account")
+                    )
                 }
             };
             format!("site {site} answers; {lacks}: `roost replication status` says more\n")

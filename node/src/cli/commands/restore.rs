@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
+use model::count::{counted, counted_as};
 use serde_json::json;
 
 use crate::admin::moment::Moment;
@@ -137,18 +138,45 @@ fn account_text(account: &AccountRestored) -> String {
         .backup_us
         .map_or("the copy".to_owned(), |time_us| format!("the backup of {}", time_text(time_us)));
     let mut text = if account.whole {
-        format!("{user}: restored whole from {source}, with {messages} messages in {mailboxes} mailboxes\n")
+        format!(
+            "{user}: restored whole from {source}, with {messages} in {mailboxes}\n",
+            messages = counted(messages, "message"),
+            mailboxes = counted(mailboxes, "mailbox")
+        )
     } else {
-        format!("{user}: {messages} messages and {mailboxes} mailboxes added from {source}\n")
+        format!(
+            "{user}: {messages} and {mailboxes} added from {source}\n",
+            messages = counted(messages, "message"),
+            mailboxes = counted(mailboxes, "mailbox")
+        )
     };
 
-    text.extend(account.added.iter().map(|(name, count)| format!("  {name}: {count} messages\n")));
+    text.extend(
+        account
+            .added
+            .iter()
+            .map(|(name, count)| format!("  {name}: {count}\n", count = counted(count, "message"))),
+    );
     text.extend(account.scripts.iter().map(|name| format!("  Sieve script {name}, not active\n")));
     if *refilled > 0 {
-        text += &format!("  {refilled} lost or damaged messages replaced under their UIDs\n");
+        text += &format!(
+            "  {}\n",
+            counted_as(
+                refilled,
+                "lost or damaged message replaced under its UID",
+                "lost or damaged messages replaced under their UIDs"
+            )
+        );
     }
     if *elsewhere > 0 {
-        text += &format!("  {elsewhere} messages are in other mailboxes now, and stay there\n");
+        text += &format!(
+            "  {}\n",
+            counted_as(
+                elsewhere,
+                "message is in another mailbox now, and stays there",
+                "messages are in other mailboxes now, and stay there"
+            )
+        );
     }
     text.extend(account.notes.iter().map(|note| format!("  {note}\n")));
     text

@@ -1,6 +1,7 @@
 //! `roost site claim` makes a copy of a site the live one. `roost objects claim` is its earlier name.
 
 use clap::Subcommand;
+use model::count::counted;
 
 use crate::admin::site_claim::{ClaimSite, SiteClaimed};
 use crate::admin::{AdminError, ErrorKind};
@@ -27,7 +28,10 @@ pub(crate) async fn run(
 ) -> Result<Exit, AdminError> {
     let text = |SiteClaimed { removed }: &SiteClaimed| match removed {
         0 => "this is the live site\n".to_owned(),
-        _ => format!("this is the live site; {removed} objects of deleted accounts were removed\n"),
+        _ => format!(
+            "this is the live site; removed {removed} of deleted accounts\n",
+            removed = counted(removed, "object")
+        ),
     };
     context.on_site(ClaimSite, text).await
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use model::count::counted;
 use serde_json::{Value, json};
 
 use crate::admin::AdminError;
@@ -60,7 +61,7 @@ impl SeriesValue {
             Self::Number(number) => readable(*number, name),
             Self::Spread { count: 0.0, .. } => "never".to_owned(),
             Self::Spread { count, sum } => {
-                format!("{count} times, {} on average", readable(sum / count, name))
+                format!("{count}, {} on average", readable(sum / count, name), count = counted(count, "time"))
             }
         }
     }

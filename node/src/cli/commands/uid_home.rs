@@ -4,6 +4,7 @@ use account::api::HomesMoved;
 use account::handle::AccountHandle;
 use clap::Args;
 use futures::FutureExt as _;
+use model::count::counted_as;
 use serde_json::json;
 
 use crate::admin::AdminError;
@@ -12,6 +13,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutput, for_each_account};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 
 #[derive(Debug, Args)]
 #[command(
@@ -47,7 +49,8 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Admi
         return Err(AdminError::usage(why));
     }
 
-    for_each_account(context, chosen, |one| {
+    let many = chosen.many;
+    for_each_account(context, chosen.with_total(Total::Changes), |one| {
         let name = name.clone();
         async move {
             let HomesMoved { moved, staying } = one.account.move_homes(to).await?;
@@ -57,7 +60,14 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Admi
                     "; {staying} stay until all sites have heard that they are numbered here: try again"
                 ),
             };
-            let text = format!("{moved} mailboxes are numbered at site {name} from now on{stay}");
+            let text = if many && moved == 0 && staying == 0 {
+                String::new()
+            } else {
+                format!(
+                    "{moved} numbered at site {name} from now on{stay}",
+                    moved = counted_as(moved, "mailbox is", "mailboxes are")
+                )
+            };
             Ok(UserOutput { text, value: json!({ "site": name, "moved": moved, "staying": staying }) })
         }
         .boxed()

@@ -4,6 +4,7 @@ use account::api::undo::UndoMailbox;
 use account::handle::AccountHandle;
 use clap::Args;
 use futures::FutureExt as _;
+use model::count::counted_as;
 use model::{EntryId, MailboxName};
 use serde_json::json;
 
@@ -16,6 +17,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutput, for_each_account};
 use crate::cli::select_users::{UserAndQuery, UserPosition, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::time;
 
 /// Restore expunged messages that are still kept; `roost fetch --expunged` lists them
@@ -45,10 +47,17 @@ pub(crate) async fn run(context: &Context, args: &UndeleteArgs) -> Result<Exit, 
         .await?
         .only_current();
     let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
-    for_each_account(context, chosen, |one| {
+    let many = chosen.many;
+    for_each_account(context, chosen.with_total(Total::Changes), |one| {
         let typed = typed.clone();
         let into = into.clone();
-        async move { restore_messages(context, &one, &typed, into).await }.boxed()
+        async move {
+            let back = restore_messages(context, &one, &typed, into).await?;
+            let text =
+                if many && back == 0 { String::new() } else { counted_as(back, "is back", "are back") };
+            Ok(UserOutput { text, value: json!({ "undeleted": back }) })
+        }
+        .boxed()
     })
     .await
 }
@@ -60,7 +69,7 @@ async fn restore_messages(
     one: &OpenAccount,
     typed: &ParsedQuery,
     into: Option<MailboxName>,
-) -> Result<UserOutput, AdminError> {
+) -> Result<u64, AdminError> {
     let found = search_in(one, expunged(context, one).await?, typed).await?;
     let snapshot = one.snapshot()?;
     let is_there = |name: &MailboxName| snapshot.by_name(name).is_some_and(|entry| entry.view.is_some());
@@ -83,5 +92,5 @@ async fn restore_messages(
             back += one.account.unexpunge(entries.to_vec(), into).await?;
         }
     }
-    Ok(UserOutput { text: format!("{back} are back"), value: json!({ "undeleted": back }) })
+    Ok(back)
 }

@@ -3,6 +3,7 @@
 use auth::UserRecord;
 use clap::Args;
 use futures::FutureExt as _;
+use model::count::{counted, counted_as};
 use serde_json::json;
 
 use crate::admin::moment::Moment;
@@ -13,6 +14,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 
 /// Bring back the messages and mailboxes that were removed since a time
 ///
@@ -69,17 +71,21 @@ pub(crate) async fn run(context: &Context, args: &UndoArgs) -> Result<Exit, Admi
                 context.warn(format!("{user}: {gap}. Try at another site, or use `roost restore`")).await?;
                 exit = Exit::Error(ErrorKind::Data);
             }
-            Ok(Some(UserOutcome { text: text(&user, &reply), value: json!(reply), exit }))
+
+            let is_idle = reply.mailboxes.is_empty() && reply.by_operator == 0;
+            let text = if many && is_idle { String::new() } else { text(&user, &reply) };
+            Ok(Some(UserOutcome { text, value: json!(reply), exit }))
         }
         .boxed()
     };
-    report_each_user(context, chosen.only_current(), Some("undo"), &step).await
+    let chosen = chosen.only_current().with_total(Total::of_changes(args.dry_run));
+    report_each_user(context, chosen, Some("undo"), &step).await
 }
 
 fn gaps(reply: &RemovalsUndone) -> Vec<String> {
     let mut gaps = Vec::new();
     if reply.lost > 0 {
-        gaps.push(format!("the bodies of {} removed messages are missing here", reply.lost));
+        gaps.push(format!("this site lacks the text of {}", counted(reply.lost, "removed message")));
     }
     if let Some(until) = &reply.not_kept_until {
         gaps.push(format!("some mail that was removed before {until} is no longer kept here"));
@@ -91,8 +97,12 @@ fn text(user: &str, reply: &RemovalsUndone) -> String {
     let mut text = if reply.mailboxes.is_empty() {
         format!("{user}: found nothing to bring back\n")
     } else {
-        let outcome = if reply.dry_run { "would come back" } else { "are back" };
-        format!("{user}: {} messages {outcome}\n", reply.messages)
+        let outcome = if reply.dry_run {
+            counted(reply.messages, "message") + " would come back"
+        } else {
+            counted_as(reply.messages, "message is back", "messages are back")
+        };
+        format!("{user}: {outcome}\n")
     };
 
     for MailboxUndone { mailbox, recreated, messages } in &reply.mailboxes {
@@ -100,13 +110,18 @@ fn text(user: &str, reply: &RemovalsUndone) -> String {
             &format!("  {mailbox}: {messages}{}\n", if *recreated { ", and the mailbox itself" } else { "" });
     }
     if reply.by_operator > 0 {
-        let count = reply.by_operator;
-        text += &format!(
-            "  {count} that the operator has expunged stay away, unless you add --include-operator\n"
+        let count = counted_as(
+            reply.by_operator,
+            "that the operator has expunged stays",
+            "that the operator has expunged stay",
         );
+        text += &format!("  {count} away, unless you add --include-operator\n");
     }
     if reply.present > 0 {
-        text += &format!("  {} removed messages still have a copy in the account\n", reply.present);
+        text += &format!(
+            "  {} a copy in the account\n",
+            counted_as(reply.present, "removed message still has", "removed messages still have")
+        );
     }
     text
 }

@@ -13,6 +13,7 @@ use auth::UserRecord;
 use clap::Args;
 use dsync::source::throttle::ReadThrottle;
 use futures::FutureExt as _;
+use model::count::{counted, counted_as};
 use model::{EntryId, MailboxName, Uid};
 use nfs_compat::publish;
 use serde_json::json;
@@ -25,6 +26,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::services::lifecycle::missing_home::IfVanished;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
@@ -72,6 +74,7 @@ pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Ad
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     let since = args.unless_since.as_deref().map(crate::cli::typed_time::unix_s).transpose()?;
 
+    let many = chosen.many;
     let turn = |record: UserRecord| {
         async move {
             let user = record.user.as_str().to_owned();
@@ -79,12 +82,14 @@ pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Ad
             Ok(verified.map(|verified| {
                 let is_sound = verified.problems.iter().all(is_healed);
                 let exit = if is_sound { Exit::Ok } else { Exit::Error(ErrorKind::Data) };
-                UserOutcome { text: text(&user, &verified), value: json!(verified), exit }
+                let text =
+                    if many && verified.problems.is_empty() { String::new() } else { text(&user, &verified) };
+                UserOutcome { text, value: json!(verified), exit }
             }))
         }
         .boxed()
     };
-    report_each_user(context, chosen, Some("verify"), &turn).await
+    report_each_user(context, chosen.with_total(Total::Findings), Some("verify"), &turn).await
 }
 
 /// Selects one of the files in which verification keeps state between runs.
@@ -288,14 +293,25 @@ fn text(user: &str, verified: &Verified) -> String {
     let (healed, wrong): (Vec<_>, Vec<_>) = problems.iter().partition(|problem| is_healed(problem));
     let state = if wrong.is_empty() { "sound" } else { "DAMAGED" };
 
-    let mut text =
-        format!("{user}: {state}: {messages} messages in {mailboxes} mailboxes, {bytes} bytes read\n");
+    let mut text = format!(
+        "{user}: {state}: {messages} in {mailboxes}, {bytes} bytes read\n",
+        messages = counted(messages, "message"),
+        mailboxes = counted(mailboxes, "mailbox")
+    );
     if *kept > 0 {
-        text.push_str(&format!("{user}: {kept} removed messages that must be kept were checked too\n"));
+        text.push_str(&format!(
+            "{user}: {} checked too\n",
+            counted_as(
+                kept,
+                "removed message that must be kept was",
+                "removed messages that must be kept were"
+            )
+        ));
     }
     if *read_before > 0 {
         text.push_str(&format!(
-            "{user}: a run that was interrupted had found {read_before} more messages sound\n"
+            "{user}: a run that was interrupted had found {read_before} sound\n",
+            read_before = counted(read_before, "more message")
         ));
     }
     for problem in healed.into_iter().chain(wrong) {

@@ -4,6 +4,7 @@
 
 use std::sync::LazyLock;
 
+use model::count::counted;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -294,10 +295,9 @@ async fn kick(call: ApiCall, scope: KickScope) -> Result<KickReply, AdminError> 
         kick.run(&call.context).await?
     };
     if !reply.is_complete() {
-        let noun = if reply.kicked == 1 { "session" } else { "sessions" };
         return Err(AdminError::try_again(format!(
-            "Ended {} {noun}; {}",
-            reply.kicked,
+            "Ended {}; {}",
+            counted(reply.kicked, "session"),
             call.context.warnings()
         )));
     }

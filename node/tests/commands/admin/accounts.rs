@@ -112,10 +112,11 @@ fn verify_detects_an_externally_modified_message() {
     let node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);
     let sound = node.roost(&["verify", ADA]).ok();
-    assert!(sound.contains("sound: 1 messages"), "{sound}");
+    assert!(sound.contains("sound: 1 message"), "{sound}");
     // `--unless-since` resumes an interrupted run by skipping recently verified accounts.
-    let others = node.roost(&["verify", "--all", "--unless-since", "1d", "--throttle", "100000"]).ok();
-    assert!(!others.contains(ADA) && others.contains(GRACE), "{others}");
+    let others =
+        node.roost(&["verify", "--all", "--unless-since", "1d", "--throttle", "100000", "--json"]).json();
+    assert!(others.get(ADA).is_none() && others.get(GRACE).is_some(), "{others}");
     node.roost(&["index", "rebuild", ADA]).ok();
     let base = node.roost(&["fetch", ADA, "storageid", "all", "--json"]).json();
     let base = base[0]["storageid"].as_str().unwrap().to_owned();

@@ -206,7 +206,7 @@ fn a_file_that_fails_hides_no_other_and_is_tried_again() {
     assert_eq!(node.roost(&["index", "text", ADA, "--json"]).json()["unextracted"], 2);
 
     is_flaky.store(false, Ordering::Relaxed);
-    assert!(node.roost(&["index", "text", ADA]).ok().contains("has failed for 1 messages"));
+    assert!(node.roost(&["index", "text", ADA]).ok().contains("has failed for 1 message"));
     assert_eq!(found(&node, "BODY flaky"), "2");
 }
 

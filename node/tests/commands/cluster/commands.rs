@@ -333,3 +333,37 @@ fn an_account_is_moved_and_a_node_is_drained_by_command() {
     assert!(drained["ms"].as_u64().is_some_and(|ms| ms < 60_000), "{drained}");
     assert_eq!(nodes.roost(to, &["fetch", &ada, "uid", "all"]).ok(), "uid: 1\n");
 }
+
+#[test]
+fn a_command_over_all_accounts_lists_those_that_differ_and_counts_the_rest() {
+    let nodes = Nodes::start(4);
+    for (number, id) in [(0, 1), (1, 2), (2, 3), (3, 1)] {
+        let subject = if number < 2 { "spam" } else { "news" };
+        nodes.save(1, &user(number), &format!("Subject: {subject}\r\n\r\nbody\r\n"));
+        nodes.move_account(&user(number), id);
+    }
+    let lines = |words: &str| nodes.roost(1, &words.split(' ').collect::<Vec<_>>()).ok();
+
+    assert_eq!(lines("verify -A"), "total: 4 accounts, 0 with findings, 4 sound\n");
+    assert!(lines(&format!("verify {}", user(1))).contains("sound: 1 message in 1 mailbox,"));
+
+    let listed = |what: &str| {
+        format!(
+            "{} {what}\n{} {what}\ntotal: 4 accounts, 2 listed above, 2 needed nothing\n",
+            user(0),
+            user(1)
+        )
+    };
+    assert_eq!(lines("flags add -A Junk subject spam"), listed("1 changed"));
+    assert_eq!(lines("expunge -A mailbox INBOX subject spam"), listed("1 expunged"));
+    assert_eq!(
+        lines("purge -A").lines().last().map(|line| line.starts_with("total: 4 accounts")),
+        Some(true)
+    );
+
+    let refused = nodes.roost_once(1, &["undelete", "-A", "all"]);
+    assert_eq!(refused.stdout, "total: 4 accounts, 0 listed above, 0 needed nothing, 4 failed\n");
+
+    let json = nodes.roost(1, &["verify", "-A", "--json"]).json();
+    assert_eq!(json.as_object().unwrap().len(), 4, "{json}");
+}

@@ -161,7 +161,7 @@ fn switch(is_2_4: bool) -> Option<Machine> {
             ""
         );
     }
-    assert!(machine.run("roost verify -A").contains("grace"));
+    assert!(machine.run("roost verify -A --json").contains("grace"));
     let as_ada = "echo Subject: own | setpriv --reuid ada --regid ada --clear-groups roost deliver";
     machine.run(as_ada);
     assert!(machine.imap("ada", "INBOX", "UID SEARCH SUBJECT own").ok().contains("SEARCH 4"));

@@ -74,7 +74,7 @@ fn check_hand_back(location: &str, more: &str) {
     work(&site, "third", "Later");
     site.session().request("RENAME Work Done");
     let last = site.view();
-    assert!(site.rehearse(&[ADA]).ok().contains("0 of 1 users"));
+    assert!(site.rehearse(&[ADA]).ok().contains("0 of 1 user"));
 
     switch_again(&mut site);
     site.node.roost(&["adopt", "-A"]).ok();
@@ -193,7 +193,7 @@ fn dovecots_deliveries_to_a_maildir_and_its_looks_at_an_mdbox_defer_nobody() {
         site.view();
         if location == MAILDIR {
             assert!(site.deliver(ADA, "beside").starts_with("250"));
-            assert!(site.rehearse(&[ADA]).stdout.contains(" of 1 users"));
+            assert!(site.rehearse(&[ADA]).stdout.contains(" of 1 user"));
         }
 
         // A copy of the tree changes these times too.

@@ -41,7 +41,7 @@ fn an_empty_inbox_path_keeps_inbox_in_a_folder() {
     assert_eq!(site.rehearse(&[ADA]).code, 1);
 
     let imported = site.import("dovecot.conf");
-    assert!(imported.code == 0 && imported.stderr.contains("1 of the first 1 users"), "{imported:?}");
+    assert!(imported.code == 0 && imported.stderr.contains("1 of the first 1 user"), "{imported:?}");
     site.rehearse(&[ADA]).ok();
     site.stop_dovecot();
     site.node.start_again();

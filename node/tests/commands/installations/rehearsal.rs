@@ -162,7 +162,7 @@ fn a_query_that_fails_in_dovecot_does_not_stop_the_comparison() {
     for files in [no_home, script_inside] {
         let Some(site) = Installation::start(&files, None) else { return };
         site.import("dovecot.conf");
-        assert_eq!(predict(site, &[ADA]).stdout, "0 of 1 users would notice a difference\n");
+        assert_eq!(predict(site, &[ADA]).stdout, "0 of 1 user would notice a difference\n");
     }
 }
 

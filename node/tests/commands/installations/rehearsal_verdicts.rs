@@ -13,7 +13,7 @@ use super::fixture::Installation;
 use super::rehearsal::predict;
 use crate::fixtures::node::{ADA, CliOutput, GRACE, ROOST, eventually, run};
 
-const NO_DIFFERENCE: &str = "0 of 1 users would notice a difference\n";
+const NO_DIFFERENCE: &str = "0 of 1 user would notice a difference\n";
 
 /// Ada's passdb is a script that the import takes for a call of a web service. That service has the mail server's
 /// certificate, and records the names that it is asked for.

@@ -347,9 +347,13 @@ fn the_runbook_migrates_all_users_and_can_be_reversed() {
     let (node, gate) = (Node::start(), Proxy::to(old.imap()));
     let commands = runbook_commands(&node, &gate);
     assert_eq!(commands.len(), 3, "{commands:?}");
-    for command in commands {
-        let output = run_command_line(&node, &command);
-        assert!(output.contains("ada@example.org") && output.contains("grace@example.org"), "{output}");
+    // Only Ada has mail, and the last command finds nothing new.
+    for (command, listed) in commands.iter().zip([1, 1, 0]) {
+        let output = run_command_line(&node, command);
+        assert!(
+            output.contains(&format!("total: 2 accounts, {listed} listed above, {} ", 2 - listed)),
+            "{output}"
+        );
     }
     assert_eq!(node.account(), account(&old.imap()));
 

@@ -68,7 +68,7 @@ fn an_account_that_lost_mail_is_offline_until_the_loss_is_accepted_and_reuses_no
         node.roost(&["fetch", ADA, "uid", "all"]).fails(75);
     }
     let output = node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
-    assert!(output.contains("2 messages in 1 mailboxes") && output.contains("hash"), "{output}");
+    assert!(output.contains("2 messages in 1 mailbox") && output.contains("hash"), "{output}");
     assert_eq!(mail(&node), [(1, "one".to_owned()), (2, "two".to_owned())]);
     let four = node.save(ADA, "INBOX", &message("four"));
     assert!(four > 65_536 + 3, "{four}");

@@ -155,7 +155,7 @@ fn purge_frees_a_full_volume(format: &str) {
     let freed = node.roost(&["purge", "-A", "--json"]).json();
     assert!(freed[ADA]["bytes"].as_u64().unwrap() > 8_000_000, "{freed}");
     eventually("mail is accepted again", || saves().then_some(()));
-    assert_eq!(node.roost(&["undelete", GRACE, "all"]).ok(), "1 are back\n");
+    assert_eq!(node.roost(&["undelete", GRACE, "all"]).ok(), "1 is back\n");
 }
 
 #[test]

@@ -145,7 +145,9 @@ fn failover_and_failback_by_the_runbook_lose_no_acknowledged_mail() {
         let ran = run(&b, fill);
         (ran.code == 0).then_some(ran.stdout)
     });
-    assert_eq!(output.matches("the same here and at site a").count(), 2, "{output}");
+    let (listed, total) = output.split_once("total: ").unwrap();
+    assert!(listed.lines().all(|line| line.ends_with("the same here and at site a")), "{output}");
+    assert!(total.starts_with("2 accounts, ") && total.ends_with("needed nothing\n"), "{output}");
     eventually("site a shows all acknowledged mail under the UIDs that clients know", || {
         (inbox(&a) == known).then_some(())
     });

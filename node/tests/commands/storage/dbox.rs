@@ -127,7 +127,7 @@ fn old_mail_goes_to_the_alternative_storage_and_back_and_is_not_lost_while_that_
     std::fs::remove_dir(&old).unwrap();
     std::fs::rename(&away, &old).unwrap();
     client.request("d FETCH 1 BODY.PEEK[]", "body 2");
-    assert!(node.roost(&["altmove", ADA, "--reverse"]).ok().contains("1 files"));
+    assert!(node.roost(&["altmove", ADA, "--reverse"]).ok().contains("1 file"));
     std::fs::remove_dir_all(&old).unwrap();
     assert_eq!(node.roost(&["dump", ADA]).json(), dump);
 }
@@ -167,7 +167,7 @@ fn purge_frees_space_from_before_a_restart_and_spares_recent_expunges() {
         assert!(!has("old") && has("new"));
         let again = node.roost(&["purge", "-A"]).ok();
         assert!(
-            again.contains("0 bytes are free") && again.contains(&format!("{size} bytes have to wait")),
+            again.contains("0 bytes freed") && again.contains(&format!("{size} bytes have to wait")),
             "{again}"
         );
         assert_eq!(node.roost(&["dump", ADA]).json(), dump);

@@ -29,7 +29,7 @@ fn a_rebuild_believes_no_stale_copy_of_a_home() {
         if is_catalog_lost {
             shell(&node, "rm -r mail/.roost/catalog");
         }
-        assert!(rebuild(&node).ok().contains("rebuilt from 1 accounts"));
+        assert!(rebuild(&node).ok().contains("rebuilt from 1 account"));
         node.start_again();
         assert_eq!(node.roost(&["fetch", ADA, "uid hdr.subject", "all"]).ok(), before);
     }
@@ -53,7 +53,7 @@ fn a_rebuild_passes_over_a_deleted_account_and_waits_for_a_mount() {
     mounts.unmount("grace");
     assert!(rebuild(&node).fails(70).contains("is not mounted"));
     mounts.mount("grace");
-    assert!(rebuild(&node).ok().contains("rebuilt from 1 accounts"));
+    assert!(rebuild(&node).ok().contains("rebuilt from 1 account"));
 
     node.start_again();
     undelete(&node, ADA);

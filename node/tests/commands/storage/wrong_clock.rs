@@ -50,7 +50,7 @@ fn a_lone_node_expires_nothing_after_a_step_or_the_next_restart() {
     node.stop();
     node.start_again();
     node.roost(&["purge", ADA]).ok();
-    assert!(node.roost(&["mailbox", "undelete", ADA, "Plans"]).ok().contains("1 messages"));
+    assert!(node.roost(&["mailbox", "undelete", ADA, "Plans"]).ok().contains("1 message"));
 }
 
 #[test]

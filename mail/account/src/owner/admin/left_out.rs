@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 
 use model::UidValidity;
+use model::count::counted;
 use model::state::Mailbox;
 use store::dovecot::{LegacyMailbox, LegacyStore, MboxFile, MboxFingerprint};
 use store::format::convert::StoreType;
@@ -98,8 +99,9 @@ impl LeftOutCheck {
             let count = count_unadopted(&self.mailboxes, mailbox, first.copied().unwrap_or(0), shown);
             if count > 0 {
                 let why = format!(
-                    "{count} messages of {} were added after the account was taken over; `roost adopt` copies them",
-                    mailbox.name
+                    "{} got {} after the account was taken over; run `roost adopt` to copy that mail",
+                    mailbox.name,
+                    counted(count, "message")
                 );
                 strays.push(Stray { path: legacy.root.clone(), why });
             }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use model::count::counted_as;
 use model::{ContentId, MailboxName};
 use nfs_compat::{EntryKind, File, Fs, IfPresent as _, Metadata, Result};
 use serde::{Deserialize, Serialize};
@@ -272,7 +273,8 @@ impl MboxFile {
         let waiting = entries.iter().filter(|entry| !taken.contains(&entry.fingerprint)).count();
         if waiting > 0 {
             return Ok(Some(format!(
-                "{waiting} messages wait: the file is locked or being written, or the log has an error"
+                "{}: the file is locked or being written, or the log has an error",
+                counted_as(waiting, "message waits", "messages wait")
             )));
         }
         let doubtful = entries.iter().find_map(|entry| entry.doubtful_line);

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use model::count::counted;
 use model::{MailboxName, Uid};
 
 use super::IncompleteIndex;
@@ -73,8 +74,7 @@ pub(super) fn recover(
             }
         }
 
-        damage
-            .report("storage", format!("{count} messages belonged to no mailbox; they are added to {name}"));
+        damage.report("storage", format!("{} without a mailbox added to {name}", counted(count, "message")));
     }
 }
 

@@ -108,7 +108,7 @@ fn a_mailbox_without_index_and_log_is_rebuilt_from_backup_and_orphans() {
             "mailboxes/INBOX/dbox-Mails/dovecot.index: unrecognized index format; left out",
             "mailboxes/INBOX/dbox-Mails/dovecot.index: the state of dovecot.index.backup is used instead",
             "mailboxes/INBOX/dbox-Mails/dovecot.index: its log is missing; changes are missing",
-            "storage: 1 messages belonged to no mailbox; they are added to INBOX",
+            "storage: 1 message without a mailbox added to INBOX",
         ],
     );
 }

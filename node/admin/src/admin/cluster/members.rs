@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use locking::{ChangeError, Locking, MemberChange, NodeStatus, Role};
+use model::count::counted;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -381,10 +382,11 @@ async fn wait_until_empty(context: &AdminContext, node: u8) -> Result<(), AdminE
 
         if since.elapsed() > STALL_TIMEOUT {
             return Err(AdminError::try_again(format!(
-                "node {node} still owns {left} buckets and has handed over none for {} s. \
+                "node {node} still owns {left} and has handed over none for {} s. \
                  Draining continues: check the logs of node {node} and of the leader, or cancel \
                  with `roost cluster undrain {node}`",
-                STALL_TIMEOUT.as_secs()
+                STALL_TIMEOUT.as_secs(),
+                left = counted(left, "bucket")
             )));
         }
         tokio::select! {

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use clap::Args;
+use model::count::counted;
 
 use crate::accounts::homes::directory::AccountDirectory;
 use crate::admin::AdminError;
@@ -199,8 +200,11 @@ pub(super) async fn delete(context: &Context, args: DeleteArgs) -> Result<Exit, 
 
 pub(super) async fn undelete(context: &Context, args: UndeleteArgs) -> Result<Exit, AdminError> {
     let text = |AccountUndeleted { user, messages, mailboxes, pending_sites }: &AccountUndeleted| {
-        let mut text =
-            format!("{user}: the account is back, with {messages} messages in {mailboxes} mailboxes\n");
+        let mut text = format!(
+            "{user}: the account is back, with {messages} in {mailboxes}\n",
+            messages = counted(messages, "message"),
+            mailboxes = counted(mailboxes, "mailbox")
+        );
         for site in pending_sites {
             text += &format!("{user}: site {site} follows as soon as it can\n");
         }

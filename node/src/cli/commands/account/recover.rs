@@ -3,6 +3,7 @@
 use auth::UserRecord;
 use clap::Args;
 use futures::FutureExt as _;
+use model::count::{counted, counted_as};
 use serde_json::json;
 
 use crate::admin::losses::{
@@ -15,6 +16,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{SelectedUsers, UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::server::mark_restored;
 use crate::server::reconfigure::follow_settings;
 
@@ -123,36 +125,44 @@ pub(super) async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<
                 ReportLoss.run(context, &record.into()).await?
             };
 
-            let text = reply_lines(&reply).iter().map(|line| format!("{}: {line}\n", reply.user)).collect();
+            let mut lines = reply_lines(&reply);
+            if lines.is_empty() && !many {
+                lines.push("nothing is missing, and nothing was changed".to_owned());
+            }
+
+            let text = lines.iter().map(|line| format!("{}: {line}\n", reply.user)).collect();
             Ok(Some(UserOutcome { text, value: json!(reply), exit: Exit::Ok }))
         }
         .boxed()
     };
-    report_each_user(context, chosen, Some("accept-loss"), &step).await
+    report_each_user(context, chosen.with_total(Total::of_changes(!args.yes)), Some("accept-loss"), &step)
+        .await
 }
 
 fn reply_lines(reply: &LossReply) -> Vec<String> {
     let mut lines = reply.missing.as_ref().map(missing_lines).unwrap_or_default();
     if let Some(messages) = reply.messages {
-        lines.push(format!("goes on with {messages} messages in {} mailboxes", reply.mailboxes));
+        lines.push(format!(
+            "goes on with {messages} in {}",
+            counted(reply.mailboxes, "mailbox"),
+            messages = counted(messages, "message")
+        ));
     }
 
-    let removed = if reply.accepted { "are removed" } else { "would be removed" };
+    let removed = if reply.accepted { "removed" } else { "would be removed" };
     for (name, count) in reply.without_files.iter().flatten() {
         lines.push(format!(
-            "{count} messages of mailbox {name} are without their files, and {removed}, at all sites"
+            "mailbox {name} lacks the files of {count}: {removed} at all sites",
+            count = counted(count, "message")
         ));
     }
 
-    let named = if reply.accepted { "are not named" } else { "would not be named" };
+    let named = if reply.accepted { "not named" } else { "would not be named" };
     for (name, count) in reply.spoilt.iter().flatten() {
         lines.push(format!(
-            "{count} messages of mailbox {name} were gone or cut when the store was taken over, and {named} any more"
+            "in mailbox {name}, {count} gone or cut when the store was taken over: {named} any more",
+            count = counted_as(count, "message was", "messages were")
         ));
-    }
-
-    if lines.is_empty() {
-        lines.push("nothing is missing, and nothing was changed".to_owned());
     }
     lines
 }
@@ -174,8 +184,10 @@ fn missing_lines(missing: &MissingChanges) -> Vec<String> {
         ));
     }
     lines.push(format!(
-        "the journal proves what happened up to record {proven_lsn}: {messages} messages in {mailboxes} mailboxes, \
-         {without_bytes} of them without their bytes"
+        "the journal proves what happened up to record {proven_lsn}: {messages} in {mailboxes}, \
+         {without_bytes} of them without their bytes",
+        messages = counted(messages, "message"),
+        mailboxes = counted(mailboxes, "mailbox")
     ));
     lines.push(format!("{unnamed_files} message files are in no record, and would be new messages"));
 

@@ -8,6 +8,7 @@ use account::handle::AccountHandle;
 use auth::UserRecord;
 use futures::FutureExt as _;
 use model::AccountId;
+use model::count::counted;
 use parking_lot::Mutex;
 use serde_json::json;
 use store::paths::Home;
@@ -21,23 +22,32 @@ use crate::cli::commands::hand_back::{failure, on_files, with_handed_back};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
+use crate::cli::total::Total;
 
 /// How long the command waits for the mail that only Roost had.
 const TRANSFER_WAIT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, AdminError> {
     let chosen = with_handed_back(context, args.selector(), args.user.as_slice()).await?.only_current();
+    let many = chosen.many;
     let awaiting_mail = &Mutex::new(Vec::new());
     let step = |record: UserRecord| {
         async move {
             if args.dry_run {
                 return preview(context, &record).await.map(Some);
             }
-            adopt(context, &record, awaiting_mail).await.map(Some)
+
+            let mut outcome = adopt(context, &record, awaiting_mail).await?;
+            if many && outcome.value["served_before"] == true {
+                outcome.text.clear();
+            }
+            Ok(Some(outcome))
         }
         .boxed()
     };
-    let exit = report_each_user(context, chosen, Some("adopt"), &step).await?;
+    let exit =
+        report_each_user(context, chosen.with_total(Total::of_changes(args.dry_run)), Some("adopt"), &step)
+            .await?;
 
     let awaiting_mail = std::mem::take(&mut *awaiting_mail.lock());
     for account in awaiting_mail {
@@ -111,7 +121,7 @@ async fn adopt(
     let is_served = found.is_some() && retaken.is_none();
     let what = if is_served { "served already, with" } else { "adopted" };
     let mut outcome = UserOutcome {
-        text: format!("{user}: {what} {messages} messages\n"),
+        text: format!("{user}: {what} {messages}\n", messages = counted(messages, "message")),
         value: json!({ "user": user.as_str(), "messages": messages, "served_before": is_served }),
         exit: Exit::Ok,
     };
@@ -143,12 +153,14 @@ async fn retake(context: &Context, record: &UserRecord) -> Result<Option<Retaken
 fn describe(outcome: &mut UserOutcome, user: &str, retaken: &Retaken) {
     let Retaken { aside, rescued, missing, .. } = retaken;
     if *rescued > 0 {
-        outcome.text += &format!("{user}: adding {rescued} messages that only Roost had\n");
+        outcome.text +=
+            &format!("{user}: adding {rescued} that only Roost had\n", rescued = counted(rescued, "message"));
     }
     if *missing > 0 {
         outcome.text += &format!(
-            "{user}: {missing} messages came after the export, and are only in the store that it has replaced: \
-             add them with `roost dsync sync {user} --with OLD_STORE`\n"
+            "{user}: the store that the export has replaced has {missing} from after it: \
+             run `roost dsync sync {user} --with OLD_STORE`\n",
+            missing = counted(missing, "message")
         );
         outcome.exit = Exit::Error(ErrorKind::Data);
     }

@@ -13,6 +13,7 @@ use account::handle::AccountHandle;
 use auth::UserRecord;
 use clap::Args;
 use config::MailLocation;
+use model::count::counted;
 use nfs_compat::{DiskFs, EntryKind, Fs};
 use serde_json::json;
 use store::dovecot::retaken;
@@ -290,7 +291,7 @@ fn describe(
         "Clients find this as it was:\n"
     };
     let limits = quota.map_or_else(String::new, |MaildirQuota { bytes, messages }| {
-        format!("maildirsize: {bytes} bytes, {messages} messages (0: no limit), unless [quota] or a quota_rule says otherwise\n")
+        format!("maildirsize: {bytes} bytes, {messages} (0: no limit), unless [quota] or a quota_rule says otherwise\n", messages = counted(messages, "message"))
     });
     let mut value = json(format, store, dry_run, is_served);
     value["quota"] = json!(quota.map(|quota| json!({ "storage": quota.bytes, "messages": quota.messages })));

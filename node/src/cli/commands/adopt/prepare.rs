@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use auth::{Authenticator, UserRecord};
 use config::{Config, Driver};
+use model::count::{counted, counted_as};
 use model::user::account_id;
 use nfs_compat::{DiskFs, Fs, IdentityFs};
 use rpc::admin::Progress;
@@ -159,13 +160,19 @@ fn summarize(totals: &Totals, globals: &Globals) -> Result<(), AdminError> {
         print_line(format_args!("{:#}", serde_json::json!(totals)));
     } else {
         print_line(format_args!(
-            "prepared {prepared_users} users with {messages} messages, of which {read_messages} had to be read; \
-             {skipped_users} users are served already or have no store to prepare"
+            "prepared {prepared_users} with {messages}, of which {read_messages} had to be read; \
+             skipped {skipped_users}, already served or without a store",
+            prepared_users = counted(prepared_users, "user"),
+            messages = counted(messages, "message"),
+            skipped_users = counted(skipped_users, "user")
         ));
     }
 
     if failed_users > 0 {
-        return Err(AdminError::try_again(format!("{failed_users} users are not fully prepared")));
+        return Err(AdminError::try_again(format!(
+            "{failed_users} not fully prepared",
+            failed_users = counted_as(failed_users, "user is", "users are")
+        )));
     }
     Ok(())
 }

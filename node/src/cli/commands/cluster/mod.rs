@@ -7,6 +7,7 @@ pub(crate) mod restart;
 mod status;
 
 use clap::{Args, Subcommand};
+use model::count::counted;
 
 use crate::admin::AdminError;
 use crate::admin::cluster::members::{
@@ -195,19 +196,28 @@ fn added_text(NodeAdded { node, address, voters, votes, .. }: &NodeAdded) -> Str
 fn removed_text(NodeRemoved { node, left, .. }: &NodeRemoved) -> String {
     let mut text = format!("node {node} is no member of this site any more; stop it\n");
     if *left > 0 {
-        text += &format!("it owned {left} buckets: they pause until its lease is over\n");
+        text += &format!(
+            "it owned {left}, whose accounts pause until its lease is over\n",
+            left = counted(left, "bucket")
+        );
     }
     text
 }
 
 fn draining_text(NodeDraining { node, buckets, spare_vote, finished, .. }: &NodeDraining) -> String {
     let Some(FinishedDrain { moved, ms }) = finished else {
-        return format!("node {node} is being emptied of {buckets} buckets\n");
+        return format!("node {node} is being emptied of {buckets}\n", buckets = counted(buckets, "bucket"));
     };
     let outlook = if *spare_vote { " and can be stopped" } else { ", but its vote is needed" };
-    format!("node {node} owns nothing any more{outlook}; {moved} buckets went to others in {ms} ms\n")
+    format!(
+        "node {node} owns nothing any more{outlook}; {moved} went to others in {ms} ms\n",
+        moved = counted(moved, "bucket")
+    )
 }
 
 fn dead_text(DeadNode { node, buckets }: &DeadNode) -> String {
-    format!("node {node} counts as dead; what it owned, {buckets} buckets, is taken over now\n")
+    format!(
+        "node {node} counts as dead; what it owned, {buckets}, is taken over now\n",
+        buckets = counted(buckets, "bucket")
+    )
 }

@@ -1,5 +1,6 @@
 //! `roost cluster rebuild` and `recover` recreate a site's Raft state from the mail volume.
 
+use model::count::counted;
 use serde_json::json;
 
 use crate::admin::{AdminError, ErrorKind};
@@ -27,8 +28,9 @@ pub(crate) fn run(globals: &Globals, purpose: Purpose) -> Result<Exit, AdminErro
         }));
     } else {
         print_line(format_args!(
-            "rebuilt from {} accounts, {} of them empty, {skipped} skipped",
-            rebuilt.accounts, rebuilt.empty
+            "rebuilt from {}, {} of them empty, {skipped} skipped",
+            counted(rebuilt.accounts, "account"),
+            rebuilt.empty
         ));
         print_line(if rebuilt.others.is_empty() {
             "now start this node: `roost serve`".to_owned()

@@ -12,6 +12,7 @@ use anyhow::{Result, bail};
 use auth::UserRecord;
 use config::Config;
 use config_import::{Finding, Impact};
+use model::count::counted;
 use nfs_compat::{DiskFs, Fs, IdentityFs};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access, geteuid};
@@ -54,13 +55,15 @@ pub(super) fn preview(config: &Config, users: &[UserRecord]) -> Vec<Finding> {
     if !mailboxes.is_empty() {
         let total: usize = mailboxes.values().sum();
         let text = format!(
-            "{} of the first {tried} users have a store to adopt, with {total} mailboxes",
-            mailboxes.len()
+            "{} of the first {tried} users have a store to adopt, with {total}",
+            mailboxes.len(),
+            total = counted(total, "mailbox")
         );
         findings.push(Finding::new(Impact::Note, "stores", text));
     } else if tried > 0 && findings.is_empty() {
         let text = format!(
-            "none of the first {tried} users has a store to adopt; if they have mail, check mail.location and their homes"
+            "none of the first {tried} has a store to adopt; if they have mail, check mail.location and their homes",
+            tried = counted(tried, "user")
         );
         findings.push(Finding::new(Impact::Note, "stores", text));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use config::Config;
+use model::count::counted;
 
 use super::view::{AccountView, Folder};
 use crate::frontend::protocols;
@@ -94,7 +95,11 @@ fn folder_difference(name: &str, [first, then, last]: [Folder; 3], began: i64) -
         last.uid_next.saturating_sub(first.uid_next).max(last.messages.saturating_sub(first.messages));
     let possible = last.messages.saturating_sub(arrived)..=first.messages + arrived;
     if !possible.contains(&then.messages) {
-        return Some(format!("{name:?} has {} messages, and would have {}", last.messages, then.messages));
+        return Some(format!(
+            "{name:?} has {}, and would have {}",
+            counted(last.messages, "message"),
+            then.messages
+        ));
     }
 
     // No client knows the value of a folder that Dovecot opens first. It is often the time, and each overlay gets another GUID.

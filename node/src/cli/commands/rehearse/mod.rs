@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use model::count::counted;
 use nfs_compat::{DiskFs, Fs as _};
 use rpc::admin::Progress;
 use serde::Serialize;
@@ -271,7 +272,10 @@ fn summarize(reports: &[UserReport], globals: &Globals) -> Result<Exit, AdminErr
         let value = serde_json::json!({ "compared": compared, "affected": affected, "users": reports });
         print_line(format_args!("{value:#}"));
     } else {
-        print_line(format_args!("{affected} of {compared} users would notice a difference"));
+        print_line(format_args!(
+            "{affected} of {compared} would notice a difference",
+            compared = counted(compared, "user")
+        ));
     }
 
     if compared == 0 {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use model::count::counted;
 use serde::{Deserialize, Serialize};
 
 use super::compare::{FolderKind, kind_of};
@@ -94,7 +95,7 @@ pub(super) fn compare(replicas: [&Replica; 2], places: [&str; 2]) -> BTreeMap<St
 fn effect(own: &Mailbox, other: Option<&Mailbox>, [here, there]: [&str; 2]) -> Option<Difference> {
     let harmless = |text| Some(Difference { text, is_harmful: false });
     let harmful = |text| Some(Difference { text, is_harmful: true });
-    let all = counted(own.uids.len());
+    let all = counted(own.uids.len(), "message");
     if own.uids.is_empty() {
         return None;
     }
@@ -120,16 +121,12 @@ fn effect(own: &Mailbox, other: Option<&Mailbox>, [here, there]: [&str; 2]) -> O
         own.uids.difference(&other.uids).partition(|uid| **uid < other.uid_next);
     match (removed.len(), new.len()) {
         (0, 0) => None,
-        (0, new) => harmless(format!("{} that arrived only {here} would be copied", counted(new))),
+        (0, new) => harmless(format!("{} that arrived only {here} would be copied", counted(new, "message"))),
         (removed, _) => harmful(format!(
             "{} that the user has expunged or moved {there} would come back",
-            counted(removed)
+            counted(removed, "message")
         )),
     }
-}
-
-fn counted(messages: usize) -> String {
-    if messages == 1 { "1 message".to_owned() } else { format!("{messages} messages") }
 }
 
 #[cfg(test)]

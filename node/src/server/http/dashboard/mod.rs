@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{Html, IntoResponse};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use model::count::counted;
 use sha2::{Digest, Sha256};
 
 use super::{Unavailable, running, unavailable};
@@ -224,9 +225,11 @@ fn certificates(nodes: &[NodeReport]) -> String {
         |(name, CertificateInUse { renewal_deadline, expiry, host })| {
             let left = match (expiry - time::unix_s()).div_euclid(DAY_S) {
                 ..0 => format!("expired on {host}"),
-                days if renewal_deadline < time::unix_s() => format!("only {days} days left on {host}"),
+                days if renewal_deadline < time::unix_s() => {
+                    format!("only {days} left on {host}", days = counted(days, "day"))
+                }
                 36_500.. => "does not expire".to_owned(),
-                days => format!("{days} days left"),
+                days => format!("{days} left", days = counted(days, "day")),
             };
             (name.to_owned(), left)
         },

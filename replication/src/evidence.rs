@@ -29,6 +29,8 @@ pub struct StrandedAccount {
 pub struct PeerEvidence {
     /// Of the accounts that are behind, it lists only those whose last attempt has failed.
     pub link: SiteStatus,
+    /// False until an attempt to reach the peer has failed. A link is down before the first one too.
+    pub has_failed: bool,
     pub catalog: CatalogAgreement,
     /// Accounts that the peer has not acknowledged since it could last have lost data, apart from those below.
     pub unconfirmed: usize,
@@ -58,6 +60,7 @@ impl Replicator {
 
             PeerEvidence {
                 link: SiteStatus { looked, lag_seconds, behind: failing, ..peer.link_status() },
+                has_failed: peer.last_failure.lock().is_some(),
                 catalog: self.catalog_agreement(peer),
                 is_returning_changes,
                 guarded: peer.peer_metrics.guarded.get(),

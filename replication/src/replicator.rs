@@ -164,8 +164,8 @@ pub struct PeerSite {
     pub(crate) scheduler: SendScheduler,
     pub(crate) window: StreamWindow,
     pub(crate) acks: PeerAcks,
-    /// Why the peer is down.
-    pub(crate) down_reason: Mutex<String>,
+    /// Why the peer was last down. `None` until an attempt has failed.
+    pub(crate) last_failure: Mutex<Option<String>>,
     /// True from the lag warning until the peer catches up.
     pub(crate) is_lagging: AtomicBool,
     /// In UNIX milliseconds, or 0 while the peer is up.
@@ -302,7 +302,7 @@ impl Replicator {
             scheduler: SendScheduler::new(),
             window: StreamWindow::default(),
             acks: PeerAcks::default(),
-            down_reason: Mutex::new("it has not answered yet".to_owned()),
+            last_failure: Mutex::default(),
             is_lagging: AtomicBool::new(false),
             cut_off_since_ms: AtomicU64::new(0),
             lag_days: AtomicU64::new(0),
@@ -527,7 +527,7 @@ impl Replicator {
         let done = if pause { "paused" } else { "resumed" };
         tracing::info!(target: AUDIT, site, "replication with another site is {done}");
         if pause {
-            *peer.down_reason.lock() = PAUSED.to_owned();
+            *peer.last_failure.lock() = Some(PAUSED.to_owned());
             peer.up.send_replace(false);
             peer.exchange.gate.open();
         } else if was_paused {

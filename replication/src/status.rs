@@ -164,7 +164,7 @@ impl PeerSite {
             slot: self.slot.slot(),
             up,
             paused: self.is_paused(),
-            trouble: (!up).then(|| self.down_reason.lock().clone()),
+            trouble: (!up).then(|| self.down_reason()),
             ..SiteStatus::default()
         }
     }

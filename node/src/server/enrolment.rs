@@ -16,10 +16,13 @@ use super::reconfigure::all_sites::{self, PeerReply};
 use super::reconfigure::apply_settings::Terms;
 use super::same_tree::TreeCheck;
 use crate::admin::all_sites::{Answer, Question};
+use crate::context::restarts::Restarter;
 use crate::context::verdict::DAY_S;
 use crate::context::{NodeContext, settings};
 use crate::frontend::edge_protocol::{receive, receive_up_to, send};
-use crate::roster::messages::{Admission, Applicant, Description, EXCHANGE_TIMEOUT, Offer, Request};
+use crate::roster::messages::{
+    Admission, Applicant, Description, EXCHANGE_TIMEOUT, Offer, Request, RestartStep,
+};
 use crate::roster::{Roster, RosterRefusal};
 use crate::settings::SiteSettings;
 use crate::time;
@@ -59,6 +62,7 @@ impl EnrolmentService {
                 Request::Apply { settings, dry_run, based_on } => {
                     self.apply(caller, settings, Terms { based_on, dry_run }).await.and_then(to_json)
                 }
+                Request::Restart(step) => self.note_restart(caller, step).and_then(to_json),
             };
             if reply == Err(RosterRefusal::BadToken) {
                 tracing::warn!(%remote, "refused a token that is used, expired or unknown");
@@ -143,6 +147,17 @@ impl EnrolmentService {
             Ok(())
         };
         self.node.change_roster(edit).await
+    }
+
+    fn note_restart(&self, caller: Option<Caller>, step: RestartStep) -> Result<(), RosterRefusal> {
+        let who = match &caller {
+            Some(Caller { identity, .. }) if identity.site == self.node.config.cluster.site => {
+                Restarter::Node(identity.node)
+            }
+            _ => Restarter::Site(self.peer_site(caller.as_ref())?.name),
+        };
+        self.node.monitoring.restarts.note(who, step, time::unix_s());
+        Ok(())
     }
 
     async fn answer(

@@ -93,6 +93,7 @@ use crate::integrations::hooks::Hooks;
 use crate::integrations::post_login::LoginPrograms;
 use crate::integrations::programs::Programs;
 use crate::pool::Pool;
+use crate::roster::messages::RestartStep;
 use crate::roster::store::RosterStore;
 use crate::server::peer_listener::PeerHandlers;
 use crate::server::reconfigure::{follow_settings, reload};
@@ -183,6 +184,9 @@ pub(crate) async fn serve(
         "stopping: no new sessions"
     );
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    if ended.is_ok() {
+        node.running.announce_restart(RestartStep::Stopping).await;
+    }
     node.stop().await?;
     tracing::info!("stopped");
     // Exit with an error if the stop was not requested, so that the supervisor notices.
@@ -686,6 +690,7 @@ async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)
         tokio::time::sleep(USER_DATABASE_POLL).await;
     }
 
+    running.announce_restart(RestartStep::Ready).await;
     tracing::info!(
         node = %running.name,
         site = %running.config.cluster.site,

@@ -156,7 +156,7 @@ impl PeerSite {
         tokio::select! {
             biased;
             () = async { drop(up.wait_for(|up| !*up).await) } => {
-                Err(ReplicationError::Peer(self.down_reason.lock().clone()))
+                Err(ReplicationError::Peer(self.down_reason()))
             }
             answer = tokio::time::timeout(ANSWER_WAIT, call) => answer.map_err(|_| ReplicationError::Timeout)?,
             _ = any.changed() => Err(ReplicationError::Timeout),

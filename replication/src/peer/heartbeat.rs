@@ -178,6 +178,10 @@ impl PeerSite {
         has_changed
     }
 
+    pub(crate) fn down_reason(&self) -> String {
+        self.last_failure.lock().clone().unwrap_or_else(|| "it has not answered yet".to_owned())
+    }
+
     fn mark_up(&self) {
         if self.set_up(true) {
             tracing::info!(site = self.name, "another site answers");
@@ -188,7 +192,7 @@ impl PeerSite {
         if self.set_up(false) {
             tracing::warn!(site = self.name, why, "another site does not answer");
         }
-        *self.down_reason.lock() = why;
+        *self.last_failure.lock() = Some(why);
         self.exchange.gate.open();
     }
 

@@ -95,7 +95,7 @@ pub(crate) async fn probe_peer(
         return Err(ReplicationError::NotSent);
     }
     if !*peer.up.borrow() {
-        return Err(ReplicationError::Peer(peer.down_reason.lock().clone()));
+        return Err(ReplicationError::Peer(peer.down_reason()));
     }
 
     let call = Arc::new(ReplicationStream::new(Arc::clone(account)));

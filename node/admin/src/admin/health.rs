@@ -70,7 +70,7 @@ async fn compare_with_peers(running: &NodeContext) -> Vec<HealthFinding> {
         }
         if theirs.is_caller_unreachable {
             return Some(HealthFinding::new(
-                HealthLevel::Degraded,
+                if running.has_just_started() { HealthLevel::Unknown } else { HealthLevel::Degraded },
                 format!("site {name} cannot reach this site, so its changes do not arrive"),
                 "Run `roost replication status` there for the cause, and check its addresses for this site.",
             ));

@@ -15,6 +15,8 @@ use crate::time;
 
 /// How long a check of readiness waits for the user databases. Reading a large file takes a second or two.
 const USERS_WAIT: Duration = Duration::from_secs(5);
+/// A drain is part of a planned restart. It is a warning once it has lasted this long, and may be forgotten.
+const MAINTENANCE_S: i64 = 600;
 pub(super) const AWAIT_REFILL: &str = "Keep clients at the other site. `roost replication status` there shows the progress. If that site is lost, \
      remove .roost/refilling from mail.root.";
 
@@ -101,7 +103,14 @@ impl NodeContext {
 
     pub(super) fn reservation_findings(&self) -> Vec<HealthFinding> {
         let name = &self.name;
+        let drained_since = self.monitoring.observe("the drain".to_owned(), !self.is_drained());
+        let is_maintenance = drained_since.is_some_and(|since| time::unix_s() - since < MAINTENANCE_S);
+
         let finding = |reservation| {
+            let level = match reservation {
+                Reservation::Drained if is_maintenance => HealthLevel::Unknown,
+                _ => HealthLevel::Degraded,
+            };
             let (reason, next_step) = match reservation {
                 Reservation::Drained => (
                     format!("node {name} is drained"),
@@ -114,7 +123,7 @@ impl NodeContext {
                     ("this site began empty, and is still being refilled".to_owned(), AWAIT_REFILL.to_owned())
                 }
             };
-            HealthFinding::new(HealthLevel::Degraded, reason, &next_step)
+            HealthFinding::new(level, reason, &next_step)
         };
         self.reservations().into_iter().map(finding).collect()
     }

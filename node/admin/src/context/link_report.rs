@@ -1,13 +1,16 @@
 //! Turns the replicator's state into this node's part of the verdict.
 
+use model::count::counted;
 use replication::CatalogAgreement;
 use replication::evidence::PeerEvidence;
 
 use super::NodeContext;
 use super::health::AWAIT_REFILL;
 use super::report::{LAG_S_MAX, LinkReport};
+use super::restarts::Restarter;
 use super::verdict::{HealthFinding, HealthLevel, SET_CLOCKS, SKEW_S_MAX};
 use crate::services::lifecycle::leftovers::MisplacedAccounts;
+use crate::time;
 
 const FIX_LISTING: &str =
     "Check iterate_query, or iterate_filter, iterate_attrs and the directory's size limit.";
@@ -87,12 +90,15 @@ impl NodeContext {
             }
             accounts.extend(evidence.stranded.into_iter().map(|one| (one.user, unsent(one.why))));
 
+            let down_since = self.monitoring.observe(format!("site {}", link.site), link.up);
+            let site = Restarter::Site(link.site.clone());
             reports.push(LinkReport {
-                down_since: self.monitoring.observe(format!("site {}", link.site), link.up),
+                down_since: down_since.filter(|_| evidence.has_failed),
                 has_sent_all: link.up
                     && link.looked.all
                     && evidence.unconfirmed == 0
                     && evidence.catalog == CatalogAgreement::Reached,
+                is_restarting: self.monitoring.restarts.is_restarting(&site, time::unix_s()),
                 site: link.site.clone(),
                 failure: link.trouble.clone(),
                 lag_seconds: link.lag_seconds,
@@ -135,7 +141,8 @@ fn link_findings(evidence: &PeerEvidence) -> Vec<HealthFinding> {
     if nameless > 0 {
         add(
             format!(
-                "the catalog and the listing of users lack {nameless} accounts, so they are not replicated to site {site}"
+                "the catalog and the listing of users lack {nameless}, which site {site} therefore does not get",
+                nameless = counted(nameless, "account")
             ),
             &format!("{FIX_LISTING} For users who have left, run `roost account delete`."),
         );
@@ -147,7 +154,8 @@ fn link_findings(evidence: &PeerEvidence) -> Vec<HealthFinding> {
     if guarded > 0 {
         add(
             format!(
-                "site {site} lacks many messages of {guarded} accounts, so its changes to them are held back"
+                "site {site} lacks many messages of {guarded}, so its changes there are held back",
+                guarded = counted(guarded, "account")
             ),
             "The audit log names the accounts. Review each with `roost dsync plan`.",
         );
@@ -157,7 +165,10 @@ fn link_findings(evidence: &PeerEvidence) -> Vec<HealthFinding> {
     }
     if skew_s > SKEW_S_MAX {
         add(
-            format!("the clocks of this site and site {site} are {} minutes apart", (skew_s + 30) / 60),
+            format!(
+                "the clocks of this site and site {site} are {} apart",
+                counted((skew_s + 30) / 60, "minute")
+            ),
             SET_CLOCKS,
         );
     }

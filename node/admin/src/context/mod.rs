@@ -14,6 +14,7 @@ mod link_report;
 pub mod outages;
 pub mod reach;
 pub mod report;
+pub mod restarts;
 pub mod settings;
 mod setup_findings;
 pub mod tokens;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use jobs::{Job, Next, Trigger};
@@ -17,6 +17,8 @@ use super::contents::ContentDigests;
 use super::fitness::comparison::Unfitness;
 use super::fitness::standing::Standing;
 use super::fitness::vitals::Vitals;
+use super::health::NotReady;
+use super::restarts::{Restarter, Restarts};
 use super::tokens::Tokens;
 use super::verdict::{HealthFinding, HealthLevel};
 use super::volume_report::VolumeReport;
@@ -54,6 +56,7 @@ pub struct Monitoring {
     history: Mutex<VecDeque<HealthSample>>,
     /// Since when each node or site has been down, as far as this node knows.
     down_since: Mutex<BTreeMap<String, i64>>,
+    pub restarts: Restarts,
     pub(crate) standing: Mutex<Standing>,
     pub(crate) vitals: Mutex<Vitals>,
     bucket: BucketProbe,
@@ -82,6 +85,8 @@ pub struct NodeReport {
     pub failure: Option<String>,
     /// Set if the node did not answer. The fields below are empty then.
     pub down_since: Option<i64>,
+    /// True for a few minutes after the node has begun an orderly stop, until shortly after its return.
+    pub is_restarting: bool,
     /// True if test writes have shown that the node can store mail.
     pub can_store: bool,
     /// The problems that the node can judge by itself.
@@ -152,6 +157,9 @@ pub struct LinkReport {
     /// True if the peer has acknowledged each account that the node can send. Later changes count as lag.
     #[serde(default)]
     pub has_sent_all: bool,
+    /// True for a few minutes after the peer's last node has begun an orderly stop, until it is back.
+    #[serde(default)]
+    pub is_restarting: bool,
 }
 
 impl Monitoring {
@@ -162,6 +170,7 @@ impl Monitoring {
             edges: Mutex::default(),
             history: Mutex::default(),
             down_since: Mutex::default(),
+            restarts: Restarts::default(),
             standing: Mutex::default(),
             vitals: Mutex::default(),
             bucket: BucketProbe::default(),
@@ -313,7 +322,18 @@ impl NodeContext {
         })
     }
 
+    /// When a leader stops, the site has none for a moment. That is no failure.
+    async fn can_commit_after_election(&self, until: Instant) -> Result<(), NotReady> {
+        loop {
+            match self.can_commit() {
+                Err(NotReady::NoLeader) if time::now() < until => tokio::time::sleep(PROBE_POLL).await,
+                result => return result,
+            }
+        }
+    }
+
     pub async fn report(&self) -> NodeReport {
+        let started = time::now();
         let storage = self.services.registry.storage();
         let (
             user_database,
@@ -348,7 +368,12 @@ impl NodeContext {
         findings.extend(copies);
         findings.extend(leftovers);
 
-        let mut failure = self.can_commit().err().map(|why| why.to_string()).or(user_database);
+        let mut failure = self
+            .can_commit_after_election(started + PROBE_WAIT)
+            .await
+            .err()
+            .map(|why| why.to_string())
+            .or(user_database);
         if let BucketState::Failed(why) = &bucket {
             let reason = format!("the object storage does not accept mail: {why}");
             if storage.prefers_objects {
@@ -443,6 +468,7 @@ impl NodeContext {
                 role: role.to_owned(),
                 is_learner: !node.role.votes(),
                 down_since,
+                is_restarting: self.monitoring.restarts.is_restarting(&Restarter::Node(id), time::unix_s()),
                 ..report
             })
         };

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::count::{counted, counted_as};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,7 @@ pub const SKEW_S_MAX: u64 = 60;
 pub(super) const FREE_SPACE: &str =
     "Free or add space. `roost account list --deleted` shows the deleted accounts that still take some.";
 pub const SET_CLOCKS: &str = "Synchronize the clocks, for example with chrony.";
+const AWAIT_RESTART: &str = "Check again shortly. This becomes a warning after five minutes.";
 const NO_SPARE_VOTE: &str =
     "The loss of either node would stop the site: add a vote with `roost invite arbiter`.";
 pub const EDGE_SILENCE_S_MAX: i64 = 10;
@@ -179,9 +181,10 @@ fn broken_links(nodes: &[NodeReport]) -> Vec<HealthFinding> {
     for node in nodes {
         for other in nodes.iter().filter(|other| node.unlinked.contains(&other.id) && other.failure.is_none())
         {
+            let is_planned = node.is_restarting || other.is_restarting;
             let (one, other) = if node.id < other.id { (node, other) } else { (other, node) };
             findings.push(HealthFinding::new(
-                HealthLevel::Degraded,
+                if is_planned { HealthLevel::Unknown } else { HealthLevel::Degraded },
                 format!("nodes {} and {} do not reach each other in both directions", one.name, other.name),
                 "Check the network between them, and the address that each has for the other. The site cannot fail over.",
             ));
@@ -210,6 +213,9 @@ fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLev
     };
     for node @ NodeReport { name, failure, down_since, .. } in nodes {
         match (down_since, failure) {
+            (_, Some(_)) if node.is_restarting => {
+                add(HealthLevel::Unknown, format!("node {name} is restarting"), AWAIT_RESTART)
+            }
             (Some(time), _) if node.is_arbiter() => add(
                 HealthLevel::Degraded,
                 format!("the arbiter {name} is down {}", since(*time)),
@@ -227,8 +233,10 @@ fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLev
         }
     }
 
-    for LinkReport { site, down_since, lag_seconds, .. } in links(nodes) {
-        if let Some(time) = down_since
+    for LinkReport { site, down_since, lag_seconds, is_restarting, .. } in links(nodes) {
+        if *is_restarting && (down_since.is_some() || *lag_seconds > LAG_S_MAX) {
+            add(HealthLevel::Unknown, format!("site {site} is restarting"), AWAIT_RESTART);
+        } else if let Some(time) = down_since
             && nodes.iter().any(|node| node.is_standby)
         {
             add(
@@ -308,7 +316,10 @@ fn find_certificate_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut
         } else if renewal_deadline < now_s {
             add(
                 HealthLevel::Degraded,
-                format!("the {name} certificate of {host} expires in {} days", (expiry - now_s) / DAY_S),
+                format!(
+                    "the {name} certificate of {host} expires in {}",
+                    counted((expiry - now_s) / DAY_S, "day")
+                ),
                 "Renew it.",
             );
         }
@@ -317,12 +328,11 @@ fn find_certificate_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut
     let of_edges = edges(nodes).flat_map(|(edge, _)| &edge.skipped_certificates);
     let skipped = nodes.iter().flat_map(|node| &node.skipped_certificates).chain(of_edges);
     let skipped: BTreeSet<&str> = skipped.map(String::as_str).collect();
-    let subject = match skipped.len() {
-        0 => return,
-        1 => "1 certificate is".to_owned(),
-        count => format!("{count} certificates are"),
-    };
+    if skipped.is_empty() {
+        return;
+    }
 
+    let subject = counted_as(skipped.len(), "certificate is", "certificates are");
     let names = Vec::from_iter(skipped.iter().copied().take(NAMED_MAX)).join(", ");
     let more = if skipped.len() > NAMED_MAX { " and more" } else { "" };
     add(

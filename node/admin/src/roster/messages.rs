@@ -49,6 +49,14 @@ pub enum Request {
         #[serde(default)]
         based_on: Option<u64>,
     },
+    /// Needs the certificate of a full node, of this site or a peer. The reply is empty.
+    Restart(RestartStep),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestartStep {
+    Stopping,
+    Ready,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -1,5 +1,7 @@
 //! `roost check` says "well" only while mail can be stored and the peer sites have it.
 
+use std::collections::BTreeSet;
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
 use testkit::databases::{DB_PASSWORD, DatabaseProcess};
@@ -183,7 +185,7 @@ fn a_drained_node_is_named_and_takes_traffic_once_no_other_is_left() {
         let check = nodes.roost(1, &["check"]);
         let is_named =
             check.stdout.contains("node a2 is drained") && check.stdout.contains("cluster undrain 2");
-        (check.code == DEGRADED && is_named).then_some(())
+        (check.code == UNKNOWN && is_named).then_some(())
     });
     let refused = ready(&nodes);
     assert_eq!((refused.code, refused.stdout.as_str()), (1, "not ready: this node is drained\n"));
@@ -352,4 +354,79 @@ fn an_open_account_whose_home_is_gone_is_named_until_it_is_back() {
 
     std::fs::rename(node.path("aside"), node.path("mail/example.org/ada")).unwrap();
     await_verdict(&node, WELL, "well");
+}
+
+/// Runs `roost check` without a pause while `work` runs, and returns each line that it has printed.
+fn verdicts_during(check: impl Fn() -> String + Sync, work: impl FnOnce()) -> BTreeSet<String> {
+    let (working, is_done) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        let check = &check;
+        let watcher = scope.spawn(move || {
+            let mut lines = BTreeSet::new();
+            while is_done.try_recv() == Err(TryRecvError::Empty) {
+                lines.insert(check());
+            }
+            lines
+        });
+        work();
+        drop(working);
+        watcher.join().unwrap()
+    })
+}
+
+fn assert_no_alarm(lines: &BTreeSet<String>) {
+    assert!(lines.iter().all(|line| line.starts_with("OK") || line.starts_with("UNKNOWN")), "{lines:#?}");
+}
+
+#[test]
+fn a_planned_restart_of_a_node_is_no_warning_and_a_crash_after_it_is() {
+    let mut nodes = Nodes::start(1);
+    let leader = nodes.leader(1);
+    let [watcher, follower] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    let config = nodes.directory(watcher).join("roost.toml");
+    let check = || run(&["check", "--config", config.to_str().unwrap()], b"").stdout;
+    let await_check = |words: &str| eventually(words, || check().contains(words).then_some(()));
+    await_check("OK: well");
+
+    let lines = verdicts_during(check, || {
+        for id in [leader, follower] {
+            nodes.stop(id);
+            await_check(&format!("UNKNOWN: node a{id} is restarting"));
+            nodes.launch(id);
+            await_check("OK: well: 3 of 3");
+        }
+    });
+    assert_no_alarm(&lines);
+
+    nodes.kill(follower);
+    await_check(&format!("WARNING: degraded: node a{follower} is down"));
+}
+
+#[test]
+fn a_planned_restart_of_a_peer_site_is_no_warning_at_either_site() {
+    let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
+    a.save(ADA, "INBOX", "Subject: one\n\nbody\n");
+    await_verdict(&a, WELL, "well");
+    await_verdict(&b, WELL, "well");
+
+    let configs = [a.path("roost.toml"), b.path("roost.toml")];
+    let check = |site: usize| run(&["check", "--config", configs[site].to_str().unwrap()], b"").stdout;
+    let mut at_b = BTreeSet::new();
+    let at_a = verdicts_during(
+        || check(0),
+        || {
+            at_b = verdicts_during(
+                || check(1),
+                || {
+                    b.stop();
+                    await_verdict(&a, UNKNOWN, "site b is restarting");
+                    b.start_again();
+                    await_verdict(&a, WELL, "well");
+                    await_verdict(&b, WELL, "well");
+                },
+            );
+        },
+    );
+    assert_no_alarm(&at_a);
+    assert_no_alarm(&at_b);
 }

@@ -232,6 +232,17 @@ impl Process {
         });
         if gone.is_none() {
             eprintln!("a process is still running {KILL_TIMEOUT:?} after SIGKILL");
+            if let Self::Local(process) = &self {
+                print_blocked_calls(process.pid());
+            }
         }
+    }
+}
+
+/// Only a file call keeps a killed thread alive. Its kernel stack shows which one the filesystem has not answered.
+fn print_blocked_calls(pid: u32) {
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+        let read = |name| std::fs::read_to_string(thread.path().join(name)).unwrap_or_default();
+        eprintln!("{}", ["comm", "syscall", "stack"].map(read).concat());
     }
 }

@@ -189,6 +189,13 @@ impl Monitoring {
         *self.standing.lock() = Standing::Unfit(trouble);
     }
 
+    /// Each edge that has polled lately, and the seconds since then.
+    fn recent_edges(&self, now_s: i64) -> Vec<(EdgeStatus, i64)> {
+        let edges = self.edges.lock();
+        let silences = edges.values().map(|(edge, at)| (edge.clone(), now_s - at));
+        silences.filter(|(_, silence)| *silence < REMEMBER_S).collect()
+    }
+
     pub(super) fn resume_outage(&self, name: String, since: i64) {
         self.down_since.lock().insert(name, since);
     }
@@ -397,14 +404,7 @@ impl NodeContext {
         self.forget_explained_deferrals();
 
         let now = time::unix_s();
-        let edges = self
-            .monitoring
-            .edges
-            .lock()
-            .values()
-            .map(|(edge, at)| (edge.clone(), now - at))
-            .filter(|(_, silence)| *silence < REMEMBER_S)
-            .collect();
+        let edges = self.monitoring.recent_edges(now);
         let history = self.monitoring.history.lock().clone();
         let certificates = self.certificates();
         NodeReport {

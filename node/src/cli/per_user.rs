@@ -151,10 +151,12 @@ pub(crate) async fn for_each_user(
             }
             Ok(Some(ended)) => {
                 exit = exit.and(ended);
-                match ended {
-                    _ if output.prints() > prints_before => tally.listed += 1,
-                    Exit::Ok => tally.unlisted += 1,
-                    _ => tally.failed += 1,
+                if output.prints() > prints_before {
+                    tally.listed += 1;
+                } else if ended == Exit::Ok {
+                    tally.unlisted += 1;
+                } else {
+                    tally.failed += 1;
                 }
             }
             Err(error) if !many => return Err(error),

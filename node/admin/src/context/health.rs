@@ -109,7 +109,9 @@ impl NodeContext {
         let finding = |reservation| {
             let level = match reservation {
                 Reservation::Drained if is_maintenance => HealthLevel::Unknown,
-                _ => HealthLevel::Degraded,
+                Reservation::Drained | Reservation::Unfit(_) | Reservation::Refilling => {
+                    HealthLevel::Degraded
+                }
             };
             let (reason, next_step) = match reservation {
                 Reservation::Drained => (

@@ -227,7 +227,7 @@ mod tests {
             report.text(),
             "INBOX: 12 new (2 MiB, new UIDs), 2 with other flags\n    the local mailbox already \
              had its own mail\nv1_2 (v1.2 there): new mailbox, no messages\nsubscribe: v1_2\nall: \
-             12 new (2 MiB), 2 with other flags, 0 removed; 1 mailboxes as they were\n"
+             12 new (2 MiB), 2 with other flags, 0 removed; 1 mailbox as it was\n"
         );
     }
 }

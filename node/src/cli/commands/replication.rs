@@ -345,7 +345,7 @@ mod tests {
         assert!(other(&[&level, &level], true).contains("lacks nothing of any account"));
         assert!(other(&[&level, &level], false).contains("not known yet"));
         let one = other(&[&level, &behind], true);
-        assert!(one.contains("lacks changes of 1 accounts, the oldest of 61.5 s ago"), "{one}");
+        assert!(one.contains("lacks changes of 1 account, the oldest of 61.5 s ago"), "{one}");
     }
 
     #[test]

@@ -40,9 +40,10 @@ fn a_command_about_an_account_runs_at_its_owner_wherever_it_is_typed() {
             (0..USERS).map(user).collect::<Vec<_>>()
         );
         let flags = nodes.roost(id, &["flags", "add", "-A", "\\Seen", "all"]).ok();
+        let lines: String = (0..USERS).map(|number| format!("{} 2 changed\n", user(number))).collect();
         assert_eq!(
             flags,
-            (0..USERS).map(|number| format!("{} 2 changed\n", user(number))).collect::<String>()
+            format!("{lines}total: {USERS} accounts, {USERS} listed above, 0 needed nothing\n")
         );
         let table = nodes.roost(id, &["fetch", "-A", "-f", "tab", "user uid", "all"]).ok();
         assert_eq!(table.lines().count(), 1 + 2 * USERS, "one line of names: {table}");

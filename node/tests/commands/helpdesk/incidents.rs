@@ -40,7 +40,8 @@ fn a_message_is_traced_over_all_accounts_and_sites_and_counted_before_its_remova
     });
     assert_eq!(first.subjects(), ["harmless", "urgent"]);
     first.roost(&format!("expunge {query}")).ok();
-    assert_eq!((first.subjects(), plan()), (vec!["harmless".to_owned()], String::new()));
+    assert_eq!(first.subjects(), ["harmless"]);
+    assert_eq!(plan(), "total: 2 accounts, 0 listed above, 2 would need nothing\n");
 }
 
 #[test]

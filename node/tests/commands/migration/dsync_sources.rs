@@ -152,7 +152,7 @@ fn an_archived_message_stays_in_its_mailbox_until_it_has_come_from_the_view() {
     for refused in ["STATUS \"[Google", "EXAMINE \"[Google", "STATUS \"Work", "BODY.PEEK[]"] {
         old.refuse(refused, "NO System error");
         let report = incomplete(node.dsync("sync", &old.gate, &[]));
-        assert!(report.contains("stay here until"), "{report}");
+        assert!(report.contains(" here until "), "{report}");
         assert_eq!(contents(&node), before, "{refused}");
     }
     old.recover();

@@ -54,7 +54,7 @@ pub(super) fn wait_for_account(node: &Node, prefix: &str, messages: usize) -> St
     eventually("it has its mail", || {
         shell(node, "rm -rf mail/export");
         let exported = node.roost(&["export", &name, "all", "--to", to.to_str().unwrap()]);
-        exported.stdout.starts_with(&format!("{messages} messages")).then_some(())
+        exported.stdout.starts_with(&format!("{messages} message")).then_some(())
     });
     name
 }

@@ -41,7 +41,7 @@ pub(super) fn check_client(package: &str, sections: &str, client: impl FnOnce(&S
         &format!("[tls]\ncertificate = \"tls.pem\"\nkey = \"tls.key\"\n[listen]\njmaps = [\"{https}\"]\n"),
     );
     let keys = format!("fs:posix:prefix={}/", node.path("keys").display());
-    node.edit_config("[auth]\n", &format!("[auth]\nmechanisms = [\"PLAIN\", \"OAUTHBEARER\"]\n[[auth.passdb]]\ndriver = \"oauth2\"\nsettings.local_validation_key_dict = {keys:?}\n"));
+    node.edit_config("[auth]\n", &format!("[auth]\nmechanisms = [\"PLAIN\", \"OAUTHBEARER\"]\n[[auth.passdb]]\ndriver = \"oauth2\"\naudience = \"mail\"\nsettings.local_validation_key_dict = {keys:?}\n"));
     let _postfix = Postfix::start(node, smtp, "");
     node.save(ADA, "INBOX", WITH_ATTACHMENT);
     node.save(ADA, "INBOX", "Subject: other\n\nx\n");
@@ -61,7 +61,7 @@ fn use_library(library: &str, client: &mut Command) {
     check_client(library, "", |server, https| {
         let token = jsonwebtoken::encode(
             &Header::default(),
-            &json!({ "email": ADA, "exp": u32::MAX }),
+            &json!({ "aud": "mail", "email": ADA, "exp": u32::MAX }),
             &EncodingKey::from_secret(&TOKEN_KEY),
         );
         client

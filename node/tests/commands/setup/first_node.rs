@@ -26,6 +26,12 @@ swaks() {
 trap 'cat /run/log >&2' EXIT
 "#;
 
+/// By default, Postfix would remember for hours that the user was unknown.
+const ADD_THE_REFUSED_USER: &str = r#"
+echo 'nobody@example.org:{PLAIN}secret' >> /etc/roost/users
+until command swaks --server 10.0.0.1 --from me@example.net --to nobody@example.org --quit-after RCPT; do sleep 1; done
+"#;
+
 fn steps() -> Vec<Step> {
     let (numbered, _) = GUIDE.split_once("\n## Next steps").unwrap();
     let (before_exim, rest) = numbered.split_once("\n### Exim").unwrap();
@@ -56,5 +62,7 @@ fn the_guide_leads_to_a_node_that_takes_and_serves_mail() {
         return testkit::skip_unsupported("this kernel has no IPv6");
     }
 
-    follow(&[INSTALLED, MACHINE].concat(), &steps());
+    let mut steps = steps();
+    steps.push(Step { script: ADD_THE_REFUSED_USER.to_owned(), shown: Vec::new() });
+    follow(&[INSTALLED, MACHINE].concat(), &steps);
 }

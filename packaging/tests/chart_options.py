@@ -27,6 +27,11 @@ WRONG_VALUES = {
     "peerSites[0].name=b,peerSites[0].slot=0,peerSites[0].peers={b:7001}": "needs a name and a slot other",
     "config.quota.storag=1G": "check-config",
 }
+# The health check warns unless both sites have it.
+FILTER: Object = {
+    "files": {"refuse.sieve": 'if header :is "subject" "unwanted" { discard; stop; }'},
+    "config": {"sieve": {"before": ["refuse.sieve"]}},
+}
 SERVICE_MONITORS: Object = {
     "apiVersion": "apiextensions.k8s.io/v1",
     "kind": "CustomResourceDefinition",
@@ -62,8 +67,7 @@ def run(work: Path, network: Network) -> None:
         "edges": {"replicas": 2},
         "backup": {"existingClaim": "backups", "every": "5s"},
         "serviceMonitor": {"enabled": True},
-        "files": {"refuse.sieve": 'if header :is "subject" "unwanted" { discard; stop; }'},
-        "config": {"sieve": {"before": ["refuse.sieve"]}},
+        **FILTER,
     }
     install(operator, "roost-a", site_a)
     operator.wait_until_well("roost-a", 1)
@@ -87,6 +91,7 @@ def run(work: Path, network: Network) -> None:
         "secrets": ["database"],
         "users": {"database": database()},
         "peerSites": [peer("a", 0)],
+        **FILTER,
     }
     install(operator, "roost-b", site_b, "--wait=hookOnly")
     install(operator, "roost-a", site_a | {"replicas": 3, "peerSites": [peer("b", 1)]})

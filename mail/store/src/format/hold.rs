@@ -10,7 +10,7 @@
 //! - A sweep never unlinks a live message. A body that a stale owner moved here by mistake stays until it is
 //!   moved back.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -150,11 +150,31 @@ impl Hold {
         Some(path)
     }
 
-    /// Returns the subset of `bases` that is in the hold, including inside mailbox directories. Lists each
-    /// directory once.
+    /// Returns the subset of `bases` that is in the hold, including inside mailbox directories.
     pub(super) fn find_all(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+        Ok(self.listed_files(bases)?.into_keys().collect())
+    }
+
+    /// Whether the file server has one of `bases` in the hold now. A listing can be a minute old.
+    pub(super) fn has_any(&self, bases: &HashSet<Arc<str>>) -> Result<bool> {
+        for path in self.listed_files(bases)?.values() {
+            self.fs.revalidate(path)?;
+            if self.fs.exists(path)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// A file for each of `bases` that the listings show. Lists each directory once.
+    fn listed_files(&self, bases: &HashSet<Arc<str>>) -> Result<BTreeMap<Arc<str>, PathBuf>> {
+        let file_of = |directory: &Path, entry: &DirEntry| {
+            let base = bases.get(base_of(entry.name.to_str()?))?;
+            Some((Arc::clone(base), directory.join(&entry.name)))
+        };
+
         let _still = self.moving.read();
-        let mut held = HashSet::new();
+        let mut held = BTreeMap::new();
         for (_, slot) in self.slots()? {
             let entries = match self.fs.read_dir(&slot) {
                 Err(error) if error.is_not_found() => continue,
@@ -162,17 +182,17 @@ impl Hold {
             };
             for entry in entries {
                 if entry.kind != EntryKind::Directory {
-                    held.extend(entry.name.to_str().and_then(|name| bases.get(base_of(name))).cloned());
+                    held.extend(file_of(&slot, &entry));
                     continue;
                 }
 
                 for part in ["cur", "new", "tmp"] {
-                    let names = match self.fs.read_dir(&slot.join(&entry.name).join(part)) {
+                    let directory = slot.join(&entry.name).join(part);
+                    let names = match self.fs.read_dir(&directory) {
                         Err(error) if error.is_not_found() => continue,
                         names => names?,
                     };
-                    let base = |entry: &DirEntry| bases.get(base_of(entry.name.to_str()?)).cloned();
-                    held.extend(names.iter().filter_map(base));
+                    held.extend(names.iter().filter_map(|name| file_of(&directory, name)));
                 }
             }
         }

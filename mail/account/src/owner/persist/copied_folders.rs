@@ -115,7 +115,7 @@ impl Owner {
     fn is_copy_of_deleted(&self, maildir: &Maildir, copy: &MailboxName) -> Result<bool> {
         let copied = maildir.bases_in(copy)?;
         if !self.has_settled_directories() {
-            return Ok(!self.setup.format.in_hold(&copied)?.is_empty());
+            return maildir.has_original_in_hold(&copied);
         }
         self.rules_out_stale_owner(maildir, copy, &copied)
     }
@@ -134,7 +134,7 @@ impl Owner {
         if !copied.iter().any(|base| self.may_know(base)) {
             return Ok(false);
         }
-        Ok(maildir.has_preserved_times(copy)? || !self.setup.format.in_hold(copied)?.is_empty())
+        Ok(maildir.has_preserved_times(copy)? || maildir.has_original_in_hold(copied)?)
     }
 
     /// False if a later owner wrote the file, so that this owner must be the stale one.

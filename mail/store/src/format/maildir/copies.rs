@@ -38,6 +38,11 @@ impl Maildir {
         Ok(bases)
     }
 
+    /// Whether the hold has one of these files too. A stale owner moves a file out of the hold, and never duplicates one.
+    pub fn has_original_in_hold(&self, copied: &HashSet<Arc<str>>) -> Result<bool> {
+        self.hold.has_any(copied)
+    }
+
     /// Whether both names lead to the same files, through a symbolic link.
     pub fn is_alias(&self, one: &MailboxName, other: &MailboxName) -> Result<bool> {
         let inode = |name| -> Result<_> {

@@ -152,11 +152,13 @@ impl Hold {
 
     /// Returns the subset of `bases` that is in the hold, including inside mailbox directories.
     pub(super) fn find_all(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+        let _still = self.moving.read();
         Ok(self.listed_files(bases)?.into_keys().collect())
     }
 
     /// Whether the file server has one of `bases` in the hold now. A listing can be a minute old.
     pub(super) fn has_any(&self, bases: &HashSet<Arc<str>>) -> Result<bool> {
+        let _still = self.moving.read();
         for path in self.listed_files(bases)?.values() {
             self.fs.revalidate(path)?;
             if self.fs.exists(path)? {
@@ -166,14 +168,13 @@ impl Hold {
         Ok(false)
     }
 
-    /// A file for each of `bases` that the listings show. Lists each directory once.
+    /// A file for each of `bases` that the listings show. Lists each directory once. The caller must hold `moving`.
     fn listed_files(&self, bases: &HashSet<Arc<str>>) -> Result<BTreeMap<Arc<str>, PathBuf>> {
         let file_of = |directory: &Path, entry: &DirEntry| {
             let base = bases.get(base_of(entry.name.to_str()?))?;
             Some((Arc::clone(base), directory.join(&entry.name)))
         };
 
-        let _still = self.moving.read();
         let mut held = BTreeMap::new();
         for (_, slot) in self.slots()? {
             let entries = match self.fs.read_dir(&slot) {

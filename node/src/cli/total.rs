@@ -8,6 +8,8 @@ pub(crate) enum Total {
     Changes,
     DryRun,
     Findings,
+    /// The work is the same for every account, so none is listed.
+    Upkeep,
 }
 
 /// How many accounts have ended in each way.
@@ -29,6 +31,7 @@ impl Total {
             Self::Changes => format!("{listed} listed above, {unlisted} needed nothing"),
             Self::DryRun => format!("{listed} listed above, {unlisted} would need nothing"),
             Self::Findings => format!("{listed} with findings, {unlisted} sound"),
+            Self::Upkeep => format!("{} done", listed + unlisted),
         };
         let failures = if failed > 0 { format!(", {failed} failed") } else { String::new() };
         format!("total: {all}, {outcomes}{failures}\n")

@@ -313,7 +313,11 @@ impl PreflightReport {
                 weak.iter().map(|(scheme, count)| format!("{count} {scheme}")).collect();
             let count = self.weak_hashes;
             let schemes = schemes.join(", ");
-            self.warnings.push(format!("{count} of {users} users have a weak password hash ({schemes}); `roost pw` makes a strong one"));
+            let users = counted(users, "user");
+            let verb = if count == 1 { "has" } else { "have" };
+            self.warnings.push(format!(
+                "{count} of {users} {verb} a weak password hash ({schemes}); `roost pw` makes a strong one"
+            ));
         }
     }
 }

@@ -94,7 +94,7 @@ pub enum AccountError {
     PlaceTaken { place: PathBuf, holder: String },
     #[error("{place} is missing: mount its volume. If you have moved it, move it back")]
     PlaceMissing { place: PathBuf },
-    #[error("the volume {volume} has no room for {bytes} bytes in {files} files beside its reserve")]
+    #[error("the volume {volume} has no room for {bytes} bytes in {} beside its reserve", model::count::counted(.files, "file"))]
     NoRoom { volume: PathBuf, bytes: u64, files: u64 },
     #[error(
         "{place} stays, because {example} has changed since the move, or the account lacks it. Save what is missing, \

@@ -110,7 +110,8 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
 
 async fn rebuild(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
-    for_each_account(context, chosen, |one| {
+    let many = chosen.many;
+    for_each_account(context, chosen.with_total(Total::Upkeep), |one| {
         async move {
             let snapshot = one.account.rebuild_index().await?;
             let account = Arc::clone(&one.account);
@@ -124,7 +125,7 @@ async fn rebuild(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError
                 messages = counted(messages, "message")
             );
             Ok(UserOutput {
-                text,
+                text: if many { String::new() } else { text },
                 value: json!({ "messages": messages, "mailboxes": snapshot.mailboxes.len() }),
             })
         }

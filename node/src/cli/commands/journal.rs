@@ -166,8 +166,9 @@ fn line(shown: &JournalItem) -> String {
         }
         JournalItem::Orphan(orphan) => {
             format!(
-                "-- {}: a segment that nobody continues from, with {} records\n",
-                orphan.name, orphan.records
+                "-- {}: a segment that nobody continues from, with {}\n",
+                orphan.name,
+                model::count::counted(orphan.records, "record")
             )
         }
     }

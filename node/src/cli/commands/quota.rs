@@ -12,6 +12,7 @@ use crate::cli::per_user::run_for_each;
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::table::{or_dash, table};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::context::reach::Reach;
 
 #[derive(Debug, Subcommand)]
@@ -61,7 +62,17 @@ pub(crate) async fn run(context: &Context, command: &QuotaCommand) -> Result<Exi
         QuotaCommand::Get { users, by: None } => {
             run_for_each(context, chosen(users).await?, &GetQuota, text).await
         }
-        QuotaCommand::Recalc(users) => run_for_each(context, chosen(users).await?, &RecalcQuota, text).await,
+        QuotaCommand::Recalc(users) => {
+            let chosen = chosen(users).await?.with_total(Total::Upkeep);
+            let many = chosen.many;
+            run_for_each(
+                context,
+                chosen,
+                &RecalcQuota,
+                |usage| if many { String::new() } else { text(usage) },
+            )
+            .await
+        }
         QuotaCommand::Save => context.on_site(SaveUsage, |()| String::new()).await,
     }
 }

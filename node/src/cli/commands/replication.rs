@@ -203,8 +203,9 @@ fn verdict(status: &ReplicationStatus, is_nobody_behind: bool) -> String {
             && !looked.all
         {
             output += &format!(
-                "node {node} has looked at {} of its {} accounts since it owns them",
-                looked.at, looked.of
+                "node {node} has looked at {} of its {} since it owns them",
+                looked.at,
+                counted(looked.of, "account")
             );
             if let Some(error) = &looked.trouble {
                 output += &format!(" ({error})");

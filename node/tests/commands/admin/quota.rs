@@ -33,7 +33,13 @@ fn dovecot_quota_rules_in_the_user_database_are_enforced() {
     client.request("e APPEND Trash {1+}\r\nx", "e OK ");
 
     assert_eq!(get(ADA)["messages"], json!({ "used": 3, "limit": 2, "percent": 150 }));
-    let all = node.roost(&["quota", "recalc", "-A"]).ok();
+    for upkeep in [["quota", "recalc", "-A"], ["index", "rebuild", "-A"]] {
+        assert_eq!(node.roost(&upkeep).ok(), "total: 2 accounts, 2 done\n");
+    }
+    let recounted = node.roost(&["quota", "recalc", "-A", "--json"]).json();
+    assert_eq!(recounted[ADA], get(ADA));
+
+    let all = node.roost(&["quota", "get", "-A"]).ok();
     assert!(all.contains(&format!("{ADA} messages: 3 of 2, 150 %\n")), "{all}");
     assert!(all.contains(&format!("{GRACE} storage: 0 bytes, no limit\n")), "{all}");
 }

@@ -143,8 +143,9 @@ impl Owner {
             return;
         }
         let wrong = format!(
-            "ALARM: message files are gone, and this is not taken for a removal: {count} messages of mailbox {} are without their bytes",
-            self.display_name(id)
+            "ALARM: message files are gone, and this is not taken for a removal: mailbox {} lacks the bytes of {}",
+            self.display_name(id),
+            model::count::counted(count, "message")
         );
         let directory = self.maildir_of(id);
         self.report_missing_bodies(DamageKind::BodyGone, &directory, wrong);

@@ -46,12 +46,12 @@ impl Owner {
             many => format!(" and {many} whole mailboxes"),
         };
         let refused = format!(
-            "{} messages{whole} would be removed at the receiving site, but the sending site \
-             knows of {} removals only, so nothing was merged. At the receiving site, review them \
+            "{}{whole} would be removed at the receiving site, but the sending site \
+             knows of {} only, so nothing was merged. At the receiving site, review them \
              with `roost dsync plan USER --with SITE` and confirm with `roost dsync sync USER \
              --with SITE --yes`. Otherwise check what the sending site has lost",
-            removals.entries.len(),
-            removals.corroborated
+            model::count::counted(removals.entries.len(), "message"),
+            model::count::counted(removals.corroborated, "removal")
         );
 
         // The peer retries every minute, so log only when the removals change.

@@ -151,7 +151,10 @@ pub(super) fn rebuild(files: &IndexFiles, name: &str, damage: &mut DamageLog) ->
 
     let (index, broken) = replay(base.map(|base| base.index), route);
     if broken > 0 {
-        damage.report(format!("{name}.log"), format!("{broken} records are invalid; skipped"));
+        damage.report(
+            format!("{name}.log"),
+            format!("skipped {}", model::count::counted(broken, "invalid record")),
+        );
     }
     let (index, pending) = index;
     Some(LoadedIndex { index, pending, has_gap: route.gap.is_some() || cut.is_some(), is_cut })

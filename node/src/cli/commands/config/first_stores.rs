@@ -55,8 +55,10 @@ pub(super) fn preview(config: &Config, users: &[UserRecord]) -> Vec<Finding> {
     if !mailboxes.is_empty() {
         let total: usize = mailboxes.values().sum();
         let text = format!(
-            "{} of the first {tried} users have a store to adopt, with {total}",
+            "{} of the first {tried} {verb} a store to adopt, with {total}",
             mailboxes.len(),
+            tried = counted(tried, "user"),
+            verb = if mailboxes.len() == 1 { "has" } else { "have" },
             total = counted(total, "mailbox")
         );
         findings.push(Finding::new(Impact::Note, "stores", text));

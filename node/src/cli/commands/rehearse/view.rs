@@ -137,6 +137,11 @@ impl std::fmt::Display for QuotaLimits {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let limit =
             |limit: Option<u64>| limit.map_or_else(|| "unlimited".to_owned(), |limit| limit.to_string());
-        write!(formatter, "{} KiB and {} messages", limit(self.kibibytes), limit(self.messages))
+        write!(
+            formatter,
+            "{} KiB and {}",
+            limit(self.kibibytes),
+            model::count::counted(limit(self.messages), "message")
+        )
     }
 }

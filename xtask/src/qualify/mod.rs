@@ -15,7 +15,7 @@ use anyhow::{Result, bail, ensure};
 
 use self::ledger::Ledger;
 use crate::runner::{self, Job, Limits, Report, Selection, Suite};
-use crate::{cargo, ci, packages, registries, release, seeds, suites, trixie, unpacked};
+use crate::{cargo, ci, features, packages, registries, release, seeds, suites, trixie, unpacked};
 
 /// `--examples` turns on the features of dev-dependencies, so this reuses the crates that clippy checked.
 const RUSTDOC: &str = "doc --workspace --no-deps --document-private-items --lib --examples --bin bench --bin simulate --bin xtask";
@@ -24,7 +24,7 @@ const RUSTDOC_FLAGS: &str = "-D warnings -A rustdoc::private_intra_doc_links";
 const SEEDED_BUGS: &str =
     "clippy --workspace --lib --bins --tests --examples --features roost/seeded-bugs -- -D warnings";
 /// The build has its own directory, because other jobs run the server meanwhile.
-const SEEDED_BUG_TESTS: &str = "test --target-dir target/seeded-bugs --package roost --features seeded-bugs --test commands seeded_bugs::";
+const SEEDED_BUG_TESTS: &str = "test --target-dir target/seeded-bugs --package roost --features roost/seeded-bugs --test commands seeded_bugs::";
 
 /// Installs what only qualification uses.
 pub(crate) fn install(root: &Path) -> Result<()> {
@@ -108,7 +108,7 @@ fn checks(root: &Path) -> Vec<Job> {
         Job::cargo(root, "cargo/rustdoc", RUSTDOC).with("RUSTDOCFLAGS", RUSTDOC_FLAGS),
         Job::cargo(root, "cargo/doc-tests", "test --workspace --doc"),
         Job::cargo(root, "cargo/seeded-bugs", SEEDED_BUGS),
-        Job::cargo(root, "cargo/safety-net", SEEDED_BUG_TESTS),
+        Job::cargo(root, "cargo/safety-net", &format!("{SEEDED_BUG_TESTS} {}", features::SELECT)),
     ]
 }
 

@@ -40,7 +40,7 @@ pub(super) fn mail(dir: &Path, site: HostNumber) -> PathBuf {
     dir.join(format!("mail-{}", letter(site)))
 }
 
-fn users(dir: &Path, site: HostNumber) -> PathBuf {
+pub(super) fn users(dir: &Path, site: HostNumber) -> PathBuf {
     dir.join(format!("users-{}", letter(site)))
 }
 

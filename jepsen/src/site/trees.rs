@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use testkit::wait;
 
-use super::{Options, Site};
+use super::{Options, Site, layout};
 use crate::lab::{self, DISK, Guest, GuestProcess, MOUNT_POINT};
 use crate::server::{roost_binary, user};
 
@@ -90,8 +90,8 @@ fn configure_alone(site: &Site, guest: &Guest, tree: &str) -> anyhow::Result<()>
     let text = format!(
         "[node]\nid = 1\nstate_dir = \"{DISK}/{tree}-state\"\nadmin_socket = \"/run/other.sock\"\n\
          run_as = \"nobody\"\n[mail]\nroot = \"{MOUNT_POINT}/{tree}\"\n[listen]\nimap = []\nimaps = []\n\
-         lmtp = [\"unix:/run/other.lmtp\"]\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"{}/users\"\n",
-        site.dir().display()
+         lmtp = [\"unix:/run/other.lmtp\"]\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"{}\"\n",
+        layout::users(site.dir(), 0).display()
     );
     guest.shell(&format!("echo '{text}' > {CONFIG}"), TIMEOUT).map(drop)
 }

@@ -64,8 +64,8 @@ pub trait BodyStore {
     }
 
     /// Unlinks files that fail `is_live` and are either staged or have been in the hold since before
-    /// `before_unix_s`. Other programs' staged files get an extra 36 hours. Files from an epoch later than
-    /// `own` are kept, because only their owner knows whether they are live.
+    /// `before_unix_s`. An earlier owner's staged files must be as old, and other programs' get an extra 36 hours.
+    /// Files from an epoch later than `own` are kept, because only their owner knows whether they are live.
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64>;
 
     /// Like [`sweep`](Self::sweep), but only for the hold. It looks into no mailbox.
@@ -144,7 +144,7 @@ pub struct NewBody {
     /// Makes the base unique.
     pub entry: EntryId,
     pub epoch: Epoch,
-    /// The arrival time. It only makes names readable and sortable.
+    /// The arrival time. It makes names readable and sortable, and gives the age of a staged file.
     pub unix_us: u64,
     pub size: u64,
     pub wire_size: u64,

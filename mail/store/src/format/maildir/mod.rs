@@ -427,6 +427,7 @@ impl BodyStore for Maildir {
                 let path = stage.join(&entry.name);
                 let name = entry.name.to_string_lossy();
                 let stale = match filename::read_own(&name) {
+                    Some((_, epoch)) if epoch < own && may_be_open(&name, before_unix_s) => false,
                     Some(_) => may_go(&name, own, is_live),
                     None => match self.fs.metadata(&path) {
                         Ok(metadata) => foreign_before.is_some_and(|before| metadata.modified < before),
@@ -692,6 +693,15 @@ impl Maildir {
 /// Whether the owner of epoch `own` knows that the file is not needed.
 fn may_go(base: &str, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> bool {
     filename::read_own(base).is_none_or(|(_, epoch)| epoch <= own) && !is_live(base)
+}
+
+/// Whether the host that staged this file may still have it open.
+///
+/// If that host has lost power, the file server keeps its locks for about a minute. GlusterFS makes an unlink wait for
+/// them, and does not resume it when it drops them. The call then blocks the directory, and so every delivery.
+fn may_be_open(base: &str, before_unix_s: i64) -> bool {
+    let (staged_unix_s, ..) = filename::arrival_order(base);
+    i64::try_from(staged_unix_s).is_ok_and(|staged| staged >= before_unix_s)
 }
 
 pub(crate) fn unix_time(seconds: i64) -> SystemTime {

@@ -289,6 +289,21 @@ fn a_copy_is_a_link_and_a_sweep_spares_newer_owners() {
 }
 
 #[test]
+fn a_sweep_spares_what_an_earlier_owner_may_still_have_open() {
+    let account = account();
+    let base = account.deliver(id(1), 1, b"a\r\n");
+    let entry = EntryId::from_bytes([2; 16]);
+    let new = NewBody { entry, epoch: Epoch::new(1, 1), unix_us: NOW_US, size: 3, wire_size: 3 };
+    let staged = account.maildir.base(new);
+    account.maildir.stage(id(1), &staged, Source::Message { mailbox: id(1), base: &base }).unwrap();
+    // A staged file has the date of its message.
+    account.fs.set_modified(&account.root().join("tmp").join(&*staged), unix_time(1)).unwrap();
+
+    let sweep = |before| account.maildir.sweep(before, Epoch::new(1, 2), &|_| false).unwrap();
+    assert_eq!([NOW_S - 300, NOW_S, NOW_S + 1].map(sweep), [0, 0, 1]);
+}
+
+#[test]
 fn two_mailboxes_can_swap_names() {
     let account = account();
     account.deliver(id(2), 1, b"a\r\n");

@@ -224,19 +224,18 @@ impl Process {
         }
     }
 
-    /// Waits for the process to exit after SIGKILL. Returns false if it has not.
-    pub(super) fn reap(&mut self) -> bool {
+    /// Waits for the process to exit after SIGKILL.
+    pub(super) fn reap(mut self) {
         let gone = wait::promptly(KILL_TIMEOUT, || match self.poll_exit() {
             Ok(ended) => ended,
             Err(_) => Some(ExitStatus::from_raw(0)),
         });
         if gone.is_none() {
             eprintln!("a process is still running {KILL_TIMEOUT:?} after SIGKILL");
-            if let Self::Local(process) = self {
+            if let Self::Local(process) = &self {
                 print_blocked_calls(process.pid());
             }
         }
-        gone.is_some()
     }
 }
 

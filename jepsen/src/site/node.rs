@@ -240,15 +240,8 @@ impl Node {
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
-        let Some(mut process) = self.process.take() else { return };
-
-        // GlusterFS 10.3 can leave an unlink unanswered, and a process cannot exit during a FUSE call. The operator then
-        // mounts the volume again, as the manual says. Until then the process keeps its ports.
-        if !process.reap()
-            && let Some(mount) = &mut self.mount
-            && let Err(error) = mount.cut_power().and_then(|()| mount.boot())
-        {
-            eprintln!("cannot mount the volume of node {} again: {error:#}", self.number);
+        if let Some(process) = self.process.take() {
+            process.reap();
         }
     }
 

@@ -122,9 +122,12 @@ impl<'a> NodeWatch<'a> {
         let members = members(self.site, self.console)?;
         let member =
             members.iter().find(|member| member["id"] == self.host).context("the node is no member")?;
-        let is_firewalled = member["session_live"] == false && member["unreachable"].is_string();
+
+        // A node behind a firewall cannot record its weight, nor can a leader whose state disk hangs. Each loses its lease instead.
+        let has_cause = member["unreachable"].is_string() || member["unfit"].is_string();
+        let has_lost_lease = member["session_live"] == false && has_cause;
         let is_aside =
-            (member["weight"] == 0 || is_firewalled) && member["buckets"] == 0 && member["role"] != "leader";
+            (member["weight"] == 0 || has_lost_lease) && member["buckets"] == 0 && member["role"] != "leader";
         ensure!(is_aside, "the node has not stepped aside: {member}");
         Ok(())
     }

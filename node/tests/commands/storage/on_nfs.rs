@@ -3,6 +3,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use nfs_compat::sim::{NfsOptions, ServerQuirk};
@@ -78,6 +79,52 @@ fn mail_comes_in_by_lmtp_and_out_by_imap_over_a_lossy_nfs_server_that_loses_powe
         assert_eq!(subjects(&node), sent, "what was acknowledged is there");
         drop(node);
         drop(hosts);
+    }
+}
+
+#[test]
+fn a_store_that_another_host_has_just_created_is_adopted_with_its_uids() {
+    if !nfs_mount::is_available() {
+        return;
+    }
+    let cases = [
+        ("maildir:~/store", "mail/example.org/ada/store", "mail/example.org/ada/store"),
+        ("maildir:~/Maildir", "mail/example.org/ada/Maildir", "mail/example.org/ada/Maildir"),
+        ("maildir:TOP/stores/%n", "stores/ada", "stores/ada"),
+        ("maildir:~/store:CONTROL=TOP/lists/%n", "mail/example.org/ada/store", "lists/ada/.INBOX"),
+    ];
+    for (location, store, lists) in cases {
+        let server = Server::new(3);
+        let places = [0, 1].map(|_| tempfile::tempdir().unwrap());
+        let [here, there] = places.each_ref().map(|place| place.path());
+        let _hosts = [here, there].map(|at| server.mount(NfsOptions::parse("vers=3").unwrap(), at).unwrap());
+        let open_to_all = || {
+            assert!(Command::new("chmod").args(["-R", "a+rwX"]).arg(there).status().unwrap().success());
+        };
+        for directory in ["mail/example.org", "stores", "lists"] {
+            std::fs::create_dir_all(there.join(directory)).unwrap();
+        }
+        open_to_all();
+
+        let location = location.replace("TOP", here.to_str().unwrap());
+        let keys = format!("root = {:?}\nlocation = {location:?}", here.join("mail"));
+        let node = Node::prepare().with_edit("root = \"mail\"", &keys).started();
+        assert!(!here.join(store).exists() && !here.join(lists).exists());
+
+        for directory in ["cur", "new", "tmp"] {
+            std::fs::create_dir_all(there.join(store).join(directory)).unwrap();
+        }
+        std::fs::create_dir_all(there.join(lists)).unwrap();
+        std::fs::write(there.join(store).join("cur/1.other.host:2,S"), FROM_B).unwrap();
+        std::fs::write(there.join(lists).join("dovecot-uidlist"), "3 V77 N42\n41 :1.other.host\n").unwrap();
+        open_to_all();
+        assert!(!here.join(store).exists(), "the node's host has cached the failed lookup");
+
+        let mut imap = node.connect("imap");
+        imap.read_until("* OK");
+        imap.request(&format!("a LOGIN {ADA} secret"), "a OK");
+        let status = imap.request("b STATUS INBOX (MESSAGES UIDNEXT UIDVALIDITY)", "b OK");
+        assert!(status.contains("MESSAGES 1 UIDNEXT 42 UIDVALIDITY 77"), "{location}: {status}");
     }
 }
 

@@ -20,6 +20,18 @@ pub enum ForeignStore {
 }
 
 impl AccountLocation {
+    /// Drops what this host has cached about the places where a store can be. An NFS client believes for a minute that a
+    /// name is missing, and the account would start for good without a store that another host has just created. Blocking.
+    pub(super) fn revalidate_stores(&self, fs: &dyn Fs, configured: Option<&MailLocation>, user: &str) {
+        let root = self.configured_store(configured, user).ok().flatten().map(|store| store.root.join("cur"));
+        let mbox = self.mbox(configured, user);
+        let mbox_paths = mbox.into_iter().flat_map(|mbox| mbox.inbox.into_iter().chain([mbox.root]));
+
+        for path in [self.home.join(".roost")].into_iter().chain(root).chain(mbox_paths) {
+            side_files::revalidate(fs, &path);
+        }
+    }
+
     /// The store that the account would adopt if it had no journal. Blocking.
     pub fn foreign_store(
         &self,

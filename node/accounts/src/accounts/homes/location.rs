@@ -31,7 +31,13 @@ impl Account {
     pub(in crate::accounts) fn find_home(&self) -> Result<Home, AccountError> {
         let fs = &*self.fs;
         let mut home = self.follow_store_around(Home::recognise(fs, &self.location.home)?)?;
-        let state = self.home_state(&home)?;
+        let mut state = self.home_state(&home)?;
+        if state == HomeState::New {
+            self.location.revalidate_stores(fs, self.shared.location.as_ref(), &self.user);
+            home = Home::recognise(fs, self.home())?;
+            state = self.home_state(&home)?;
+        }
+
         self.enter_volumes(&home, state)?;
         let is_new = state == HomeState::New;
         if state == HomeState::Used {

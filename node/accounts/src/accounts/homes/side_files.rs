@@ -43,12 +43,17 @@ impl SideFiles {
         let is_maildir = store.kind == StoreKind::Maildir;
         let mut files = Self::default();
 
-        if let Some(inbox) = &directories.inbox
+        let Directories { index, control, list_index, inbox } = directories;
+        for path in [index, control, list_index, inbox].into_iter().flatten() {
+            revalidate(fs, path);
+        }
+
+        if let Some(inbox) = inbox
             && fs.exists(&inbox.join("cur"))?
         {
             files.add_inbox(fs, inbox, &store.root)?;
         }
-        if let Some(top) = &directories.index {
+        if let Some(top) = index {
             if !is_maildir {
                 require(fs, top)?;
             }
@@ -58,12 +63,12 @@ impl SideFiles {
                 }
             }
         }
-        if let Some(file) = &directories.list_index {
+        if let Some(file) = list_index {
             require(fs, file.parent().unwrap_or(file))?;
             files.add_index(fs, file, &store.root.join(LIST_INDEX))?;
         }
 
-        if let Some(top) = &directories.control {
+        if let Some(top) = control {
             // Only a server moves mail to `cur`, and gives it UIDs.
             if is_maildir && !names(fs, &store.root.join("cur"))?.is_empty() {
                 require(fs, top)?;
@@ -132,6 +137,13 @@ impl SideFiles {
     /// A read-only view of `fs` as it would be after [`Self::install`].
     pub fn view(self, fs: Arc<dyn Fs>) -> impl Fs {
         InstalledView { files: self, fs }
+    }
+}
+
+/// The user may lack the right to open a directory above `path`. Any other failure shows again when `path` is read.
+pub(super) fn revalidate(fs: &dyn Fs, path: &Path) {
+    if let Err(error) = fs.revalidate(path) {
+        tracing::debug!(%error, "cannot revalidate a path with the file server");
     }
 }
 

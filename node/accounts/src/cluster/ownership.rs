@@ -122,13 +122,17 @@ impl Job for LogLease {
         }
 
         let lease_state = *self.changes.borrow_and_update();
+        // The channel keeps only the newest state, so any state can follow a held lease.
+        if self.before == LeaseState::Held {
+            self.since = time::now();
+        }
+
         let seconds = self.since.elapsed().as_secs();
         match lease_state {
             LeaseState::Held => {
                 tracing::info!("this node has regained its lease after {seconds} s and is serving again");
             }
             LeaseState::Probing if self.before == LeaseState::Held => {
-                self.since = time::now();
                 tracing::warn!(
                     "this node has lost touch with its site: service is paused until it knows \
                      whether the other nodes have a leader"

@@ -133,7 +133,8 @@ impl Unfitness {
             }
             Self::Flapping => repeating(work, || {
                 cut_from(site, host, &|other| site.nodes().any(|node| node == other))?;
-                sleep(Duration::from_secs(3));
+                // A node keeps its session through a cut that is shorter than the lease.
+                sleep(site.lease + Duration::from_secs(2));
                 cut_from(site, host, &|_| false)?;
                 sleep(Duration::from_secs(3));
                 Ok(())

@@ -265,6 +265,7 @@ pub struct Site {
     seats: Vec<SupervisedNode>,
     /// The fixed length of a partition of the sites in seconds, from `--apart`.
     pub(crate) partition_seconds: Option<u64>,
+    pub(crate) lease: Duration,
     arena: SiteClients,
     homes: Homes,
     /// The accounts of [`volume_watch`].
@@ -376,6 +377,7 @@ impl Site {
             lab,
             seats: seats.collect(),
             partition_seconds,
+            lease: Duration::from_secs(options.lease),
             arena,
             homes,
             watched: volume_watch::accounts(options),

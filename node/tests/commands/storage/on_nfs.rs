@@ -88,10 +88,10 @@ fn a_store_that_another_host_has_just_created_is_adopted_with_its_uids() {
         return;
     }
     let cases = [
+        ("maildir:~/store:CONTROL=TOP/lists/%n", "mail/example.org/ada/store", "lists/ada/.INBOX"),
         ("maildir:~/store", "mail/example.org/ada/store", "mail/example.org/ada/store"),
         ("maildir:~/Maildir", "mail/example.org/ada/Maildir", "mail/example.org/ada/Maildir"),
         ("maildir:TOP/stores/%n", "stores/ada", "stores/ada"),
-        ("maildir:~/store:CONTROL=TOP/lists/%n", "mail/example.org/ada/store", "lists/ada/.INBOX"),
     ];
     for (location, store, lists) in cases {
         let server = Server::new(3);

@@ -69,7 +69,10 @@ impl NodeFile {
 
     /// The notes on new defaults, until this release has served the node. `config` is the node's.
     pub fn new_defaults(&self, config: &Config) -> Vec<String> {
-        if seal::inspect(&config.node.state_dir.join("raft")).is_ok_and(|found| found != Seal::Missing) {
+        let raft = config.node.state_dir.join("raft");
+        // `roost init` or `roost join` has written the file, and no release has served the node yet.
+        let is_new = config.cluster.joined && raft.try_exists().is_ok_and(|exists| !exists);
+        if is_new || seal::inspect(&raft).is_ok_and(|found| found != Seal::Missing) {
             return Vec::new();
         }
 

@@ -1,6 +1,7 @@
 //! Mail that the built-in defaults keep, and requests that they refuse.
 
 use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, eventually};
+use crate::joining::machine::Machine;
 
 fn check_config(node: &Node) -> CliOutput {
     node.roost(&["config", "check", node.path("roost.toml").to_str().unwrap()])
@@ -35,6 +36,12 @@ fn the_check_names_the_new_defaults_that_apply_until_this_release_has_served() {
 
     let node = Node::start();
     assert!(!check_config(&node).stderr.contains("new default"));
+}
+
+#[test]
+fn the_check_of_a_new_site_names_no_former_defaults() {
+    let checked = Machine::initialized(None).roost("config check");
+    assert!(checked.stdout.ends_with(": ok\n") && !checked.stderr.contains("new default"), "{checked:?}");
 }
 
 #[test]

@@ -29,6 +29,7 @@ use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{SelectedUser, SelectedUsers, UserPosition, UserSelector, resolve_users};
+use crate::cli::total::Total;
 use crate::services::Purpose;
 use crate::time;
 use crate::volume::io_pool::{IoClass, Whose};
@@ -58,7 +59,7 @@ pub(super) async fn run(context: &Context, args: &release::ReleaseArgs) -> Resul
         }
         .boxed()
     };
-    report_each_user(context, chosen, Some("hand back"), &step).await
+    report_each_user(context, chosen.with_total(Total::Changes), Some("hand back"), &step).await
 }
 
 /// Resolves a selection of users. Those who were handed back have no account, so a user database that cannot list its
@@ -139,7 +140,7 @@ async fn hand_back(
     if known.is_handed_back() {
         let had_mail =
             known.deletions.last().and_then(|last| last.seen.as_ref()).is_some_and(|it| !it.is_empty());
-        return finish_earlier(context, &account, had_mail).await;
+        return finish_earlier(context, &account, had_mail, args).await;
     }
 
     let has_journal =
@@ -174,6 +175,7 @@ async fn finish_earlier(
     context: &Context,
     account: &Arc<Account>,
     had_mail: bool,
+    args: &release::ReleaseArgs,
 ) -> Result<(String, Value), AdminError> {
     let look = |account: &Account| {
         let is_installed = account.files().install_handover()?.is_some();
@@ -191,6 +193,7 @@ async fn finish_earlier(
                        copy it to where Dovecot expects it. This site's log says if it has failed to write one";
             return Err(AdminError::new(ErrorKind::Data, why));
         }
+        Some(_) | None if args.user.is_none() => String::new(),
         Some(_) | None => "handed back already".to_owned(),
     };
     Ok((text, json!({ "handed_back": true, "mail_location": location })))

@@ -19,6 +19,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutput, print_lines, run_for_each};
 use crate::cli::select_users::{SelectedUsers, UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::cli::total::Total;
 use crate::time::format;
 
 pub(crate) const ITEMS: [&str; 9] = [
@@ -170,6 +171,10 @@ pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Ex
     if !matches!(command, MailboxCommand::List(_) | MailboxCommand::Status(_)) {
         chosen = chosen.only_current();
     }
+    if !matches!(command, MailboxCommand::List(_) | MailboxCommand::Status(_) | MailboxCommand::Path(_)) {
+        chosen = chosen.with_total(Total::Changes);
+    }
+
     let words = chosen.rest.clone();
 
     match command {

@@ -73,7 +73,9 @@ fn a_wildcard_changes_no_mail_of_an_account_without_a_user() {
         "doveadm expunge -A mailbox INBOX all",
         "mailbox delete -A Old",
     ] {
-        assert!(!node.roost(&command.split(' ').collect::<Vec<_>>()).ok().contains(ADA), "{command}");
+        let printed = node.roost(&command.split(' ').collect::<Vec<_>>()).ok();
+        assert!(!printed.contains(ADA), "{command}");
+        assert_eq!(printed.contains("total: 1 account, "), !command.starts_with("doveadm"), "{command}");
     }
     assert_eq!([ADA, GRACE].map(|user| node.inbox_count(user)), [1, 0]);
 

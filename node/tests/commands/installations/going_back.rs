@@ -67,7 +67,8 @@ fn check_hand_back(location: &str, more: &str) {
     let output = site.node.roost(&["release", "-A", "--hand-back"]).ok();
     assert!(output.contains(&format!("{ADA}: handed back 4 messages in ")), "{output}");
     assert_eq!([ADA, GRACE].map(|user| deliver(&site.node, user, "early")), [451, 451]);
-    assert!(site.node.roost(&["release", "-A", "--hand-back"]).ok().contains("handed back already"));
+    let repeated = site.node.roost(&["release", "-A", "--hand-back"]).ok();
+    assert_eq!(repeated, "total: 2 accounts, 0 listed above, 2 needed nothing\n");
 
     go_back(&mut site);
     assert_eq!(site.view(), before, "{location}");

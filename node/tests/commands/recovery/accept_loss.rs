@@ -110,7 +110,7 @@ fn a_single_site_restored_from_a_backup_reuses_no_uid() {
     }
     node.start_again();
     let output = node.roost(&["account", "restored", "--all"]).ok();
-    assert!(output.contains(ADA) && output.contains(GRACE), "{output}");
+    assert_eq!(output, "total: 2 accounts, 2 done\n");
     let next = node.save(ADA, "INBOX", &message("next"));
     assert!(next > 65_536, "{next}");
     assert_eq!(mail(&node)[0], (1, "one".to_owned()));

@@ -73,13 +73,14 @@ pub(super) async fn restored(context: &Context, users: &AffectedUsers) -> Result
                     .await
                     .map_err(AdminError::try_again)?;
             }
-            let text = format!("{}: UIDs go on above all that were given since the backup\n", record.user);
+            let line = format!("{}: UIDs go on above all that were given since the backup\n", record.user);
+            let text = if many { String::new() } else { line };
             let reply = MarkRestored.run(context, &record.into()).await?;
             Ok(Some(UserOutcome { text, value: json!(reply), exit: Exit::Ok }))
         }
         .boxed()
     };
-    report_each_user(context, chosen, Some("restored"), &step).await
+    report_each_user(context, chosen.with_total(Total::Upkeep), Some("restored"), &step).await
 }
 
 /// `account restored --all` without a running node.

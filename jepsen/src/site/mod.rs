@@ -580,6 +580,10 @@ impl Site {
             late = self.nodes().filter(|node| !self.node(*node).is_ok_and(|node| node.is_ready())).collect();
             late.is_empty().then_some(())
         });
+
+        for node in &late {
+            self.node(*node)?.print_guest_calls();
+        }
         ready.with_context(|| format!("nodes {late:?} did not become ready within {timeout:?}"))
     }
 

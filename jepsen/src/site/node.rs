@@ -140,6 +140,23 @@ impl Node {
         }
     }
 
+    /// Prints what the threads in the node's guest wait for, and which requests its NFS client still sends. That tells a
+    /// hang in the kernel from one in the node.
+    pub(crate) fn print_guest_calls(&self) {
+        const SCRIPT: &str = r"
+            for task in $(grep -slE '^State:.[DR]' /proc/[0-9]*/task/*/status | sed s/status//); do
+                cat ${task}comm ${task}stack || true
+            done
+            cat /proc/self/mountstats > /run/mountstats; sleep 2
+            diff /run/mountstats /proc/self/mountstats || true";
+
+        let NodeMachine::Guest(number, lab) = &self.place else { return };
+        match lab.client(*number).and_then(|guest| guest.shell(SCRIPT, STOP_TIMEOUT)) {
+            Ok(calls) => eprintln!("--- the calls in guest {number}:\n{calls}"),
+            Err(error) => eprintln!("cannot list the calls in guest {number}: {error:#}"),
+        }
+    }
+
     /// Ends the node's own mount, if it has one. The node must be killed next, and is paused until then so that
     /// it cannot react. Killing it first would flush its files.
     pub(crate) fn cut_mount_power(&mut self) -> anyhow::Result<()> {

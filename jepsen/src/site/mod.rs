@@ -368,7 +368,6 @@ impl Site {
             down: AtomicBool::new(false),
             excuse: Mutex::default(),
         });
-        let partition_seconds = options.apart;
         let site = Self {
             network,
             name_servers,
@@ -376,7 +375,7 @@ impl Site {
             nodes_each,
             lab,
             seats: seats.collect(),
-            partition_seconds,
+            partition_seconds: options.apart,
             lease: Duration::from_secs(options.lease),
             arena,
             homes,

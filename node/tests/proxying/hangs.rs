@@ -160,8 +160,11 @@ fn a_node_with_a_hung_mount_hands_its_accounts_over_and_idle_clients_stay_connec
         !matches!(site.owner(1, ADA), BucketOwner::Unowned)
             && site.owner(1, ADA) != BucketOwner::Node(NodeId(2))
     });
-    // The outcome of the STORE is still unknown, so the connection closes without a response.
-    assert_eq!(changer.read_rest(), b"");
+    // The outcome of the STORE is still unknown, so it gets no response. The session says so if it learns that before
+    // the handover closes its connection.
+    let rest = String::from_utf8(changer.read_rest()).unwrap();
+    let farewell = "* BYE [UNAVAILABLE] The last change may or may not be done, look again\r\n";
+    assert!(rest.is_empty() || rest == farewell, "{rest}");
     let mut reply = String::new();
     eventually("a delivery", || {
         reply = send(&mut mta, ADA, &message("two", 100));

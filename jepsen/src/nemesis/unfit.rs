@@ -90,18 +90,20 @@ impl Unfitness {
     fn hold(self, site: &Site, host: HostNumber, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let mount = site.node(host)?.mail_mount();
         let path = mount.display();
+        let aside = site.node(host)?.socket().with_file_name("aside");
+        let aside = aside.display();
         let shell = |line: String| site.node(host)?.shell(&line);
         let cut = |is_cut: &dyn Fn(HostNumber) -> bool| cut_from(site, host, is_cut);
 
         match self {
             Self::Unmounted => {
-                let aside = site.node(host)?.socket().with_file_name("aside");
-                let aside = aside.display();
                 shell(format!("mkdir -p {aside} && mount --bind {path} {aside} && umount --lazy {path}"))?;
                 work().and(shell(format!("mount --bind {aside} {path} && umount --lazy {aside}")))
             }
             Self::ReadOnly => {
-                shell(format!("mount --bind {path} {path} && mount -o remount,bind,ro {path}"))?;
+                // In its final place, the mount could get a file open for writing before it is read-only.
+                shell(format!("mkdir -p {aside} && mount --bind {path} {aside}"))?;
+                shell(format!("mount -o remount,bind,ro {aside} && mount --move {aside} {path}"))?;
                 work().and(shell(format!("umount --lazy {path}")))
             }
             Self::Failing => {

@@ -12,8 +12,10 @@ use crate::client::{self, Failure};
 use crate::program::{ProgramOutput, run_with};
 use crate::wait;
 
-/// How long a command may take, and for how long it is repeated.
+/// How long a condition is awaited, and for how long a command is repeated.
 pub const PATIENCE: Duration = Duration::from_secs(90);
+/// A command that takes longer hangs. Some work at a low priority, such as a move, and take minutes beside other tests.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 /// The exit code for a temporary failure, such as a leader election.
 pub const EXIT_TRY_AGAIN: i32 = 75;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,7 +32,7 @@ impl Machine {
 
     /// Runs `roost --json LINE` once.
     pub fn run(&self, line: &str, input: &str) -> Result<ProgramOutput> {
-        run_with(&mut self.command(&format!("--json {line}")), input.as_bytes(), PATIENCE)
+        run_with(&mut self.command(&format!("--json {line}")), input.as_bytes(), COMMAND_TIMEOUT)
     }
 
     /// Like [`Self::run`], but repeats the command while it fails temporarily.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use crate::runner::{self, Job, Report, Selection};
+use crate::runner::{self, Job, Report, Selection, Suite};
 use crate::steps::Steps;
 use crate::{cargo, licences, packages, readme, seeds, suites, tidy, trixie, unpacked};
 
@@ -28,8 +28,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     // This step runs alone, because the demos that tests start would take the README's ports.
     steps.run("README commands", || readme::run(root).context("repeat: cargo xtask readme"))?;
 
-    let mut jobs = seeds::replays(root, &tests)?;
-    jobs.retain(seeds::is_replayed_by_gate);
+    let mut jobs = seeds::replays(root, &tests, Suite::Gate)?;
     // These show that a field which is not thread-safe does not compile.
     jobs.push(Job::cargo(root, "thread-safe/doc", "test --doc --package=features --package=thread-safe"));
     jobs.extend(tests.into_iter().filter(suites::is_in_gate));

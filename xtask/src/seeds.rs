@@ -20,15 +20,11 @@ pub(crate) fn fresh_at_full_size(test: &Job) -> Job {
         .with(PROPTEST_VARIABLE, &seed)
 }
 
-/// Qualification replays the seeds of its own tests, because the gate lacks the time or the packages for them.
-pub(crate) fn is_replayed_by_gate(replay: &Job) -> bool {
-    replay.suite != Suite::Qualify
-}
-
-/// Returns one job for each line of the list.
-pub(crate) fn replays(root: &Path, tests: &[Job]) -> Result<Vec<Job>> {
+/// Returns one job for each line of the list whose test is in `suite`. The gate lacks the time or the packages for the
+/// tests of the other commands.
+pub(crate) fn replays(root: &Path, tests: &[Job], suite: Suite) -> Result<Vec<Job>> {
     let text = std::fs::read_to_string(root.join(LIST)).with_context(|| format!("cannot read {LIST}"))?;
-    parse(&text, tests)
+    parse(&text, tests, suite)
 }
 
 /// Appends the seeds of the failed tests to the list. A test that used no seed adds nothing.
@@ -41,7 +37,7 @@ pub(crate) fn record(root: &Path, report: &Report) -> Result<()> {
     Ok(())
 }
 
-fn parse(text: &str, tests: &[Job]) -> Result<Vec<Job>> {
+fn parse(text: &str, tests: &[Job], suite: Suite) -> Result<Vec<Job>> {
     let mut jobs = Vec::new();
     for line in text.lines() {
         let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
@@ -57,6 +53,8 @@ fn parse(text: &str, tests: &[Job]) -> Result<Vec<Job>> {
         }
         jobs.push(job);
     }
+
+    jobs.retain(|job| job.suite == suite);
     Ok(jobs)
 }
 
@@ -95,8 +93,22 @@ mod tests {
 
     #[test]
     fn a_recorded_line_replays_its_test_and_an_unknown_test_is_an_error() {
-        let jobs = parse("# comment\n\na/lib::b ROOST_SEED=9 # why\n", &[test()]).unwrap();
+        let jobs = parse("# comment\n\na/lib::b ROOST_SEED=9 # why\n", &[test()], Suite::Gate).unwrap();
         assert_eq!(jobs.iter().map(Job::repeat_command).collect::<Vec<_>>(), ["ROOST_SEED=9 again"]);
-        assert!(parse("a/lib::gone ROOST_SEED=9\n", &[test()]).is_err());
+        assert!(parse("a/lib::gone ROOST_SEED=9\n", &[test()], Suite::Gate).is_err());
+    }
+
+    #[test]
+    fn a_seed_is_replayed_only_by_the_command_that_its_test_names() {
+        let suites = [Suite::Gate, Suite::Soak, Suite::Qualify];
+        for own in suites {
+            let mut tests = [test()];
+            tests[0].suite = own;
+
+            for command in suites {
+                let jobs = parse("a/lib::b ROOST_SEED=9\n", &tests, command).unwrap();
+                assert_eq!(jobs.len(), usize::from(command == own));
+            }
+        }
     }
 }

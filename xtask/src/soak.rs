@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::runner::{self, Limits, Report, Selection};
+use crate::runner::{self, Limits, Report, Selection, Suite};
 use crate::suites::Seeded;
 use crate::{ci, seeds};
 
@@ -24,6 +24,7 @@ pub(crate) fn minutes(text: &str) -> Result<Duration> {
 /// Runs one round, and begins more until `length` has passed or a test has failed.
 pub(crate) fn run(root: &Path, length: Duration) -> Result<()> {
     let mut tests = ci::with_packages(root, || runner::build_tests(root, &Selection::All))?;
+    let mut replays = seeds::replays(root, &tests, Suite::Soak)?;
     let seeded = Seeded::find(root)?;
     tests.retain(|test| seeded.is_in_soak(test));
 
@@ -31,7 +32,8 @@ pub(crate) fn run(root: &Path, length: Duration) -> Result<()> {
     let mut report = Report::default();
     for round in 1.. {
         println!("=== round {round}: {} tests", tests.len());
-        let jobs = tests.iter().map(seeds::fresh_at_full_size).collect();
+        // The recorded seeds run in the first round only.
+        let jobs = tests.iter().map(seeds::fresh_at_full_size).chain(replays.drain(..)).collect();
         runner::run(root, jobs, Limits::gate(), |outcome| report.add(outcome))?;
 
         println!("=== round {round} ended after {} s", start.elapsed().as_secs());

@@ -47,6 +47,7 @@ fn each_command_has_an_action_or_a_reason() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "soak: it repeats the first run, and ends in a disaster"]
 fn two_destroyed_sites_return_with_their_uids_from_a_backup_in_s3() -> anyhow::Result<()> {
     if testkit::storage::minio_program().is_none() {
         return Ok(());
@@ -55,6 +56,7 @@ fn two_destroyed_sites_return_with_their_uids_from_a_backup_in_s3() -> anyhow::R
 }
 
 #[test]
+#[ignore = "soak: it restarts members all the time"]
 fn a_site_that_is_well_outlives_any_member_whatever_the_operator_has_changed() -> anyhow::Result<()> {
     run(&Options { machines: true, ..options(3, testkit::size("ROOST_OPERATOR_STEPS", 3, 12)) })
 }
@@ -94,6 +96,7 @@ fn a_cluster_whose_state_is_reverted_keeps_its_mail_and_uids() -> anyhow::Result
 }
 
 #[test]
+#[ignore = "soak: it restarts a site, and waits for two audits"]
 fn a_rebuild_ignores_old_copies_of_homes() -> anyhow::Result<()> {
     run_actions(55, 1, "rebuild")
 }
@@ -140,6 +143,7 @@ fn run_with_volumes(seed: u64, steps: u64, arguments: &[&str]) -> anyhow::Result
 }
 
 #[test]
+#[ignore = "soak: each move is slowed down, so that it lasts"]
 fn a_user_who_moves_to_another_volume_has_one_whole_home_despite_kills() -> anyhow::Result<()> {
     let steps = testkit::size("ROOST_OPERATOR_STEPS", 4, 20);
     run_with_volumes(
@@ -156,11 +160,13 @@ fn an_operator_with_several_volumes_neither_loses_nor_exposes_mail() -> anyhow::
 }
 
 #[test]
+#[ignore = "soak: each move is slowed down, so that it lasts"]
 fn a_folder_that_gets_the_name_of_another_during_a_move_keeps_its_mail() -> anyhow::Result<()> {
     run_with_volumes(67, 2, &["--actions", "relocate"])
 }
 
 #[test]
+#[ignore = "soak: it starts a third site"]
 fn a_clone_of_a_site_changes_nothing_at_the_live_sites() -> anyhow::Result<()> {
     run_with_volumes(25, 1, &["--actions", "clone"])
 }

@@ -30,6 +30,7 @@ fn a_site_behind_edges_loses_nothing() -> anyhow::Result<()> {
 
 /// Each fault comes once, and lasts only as long as its checks.
 #[test]
+#[ignore = "soak: its four faults keep both cores busy"]
 fn a_volume_in_trouble_defers_only_its_own_users() -> anyhow::Result<()> {
     run_site(0, &["--seconds", "0", "--episodes", "4", "--nemeses", VOLUME_NEMESES])
 }
@@ -43,6 +44,7 @@ fn two_sites_whose_volumes_and_hosts_fail_lose_nothing() -> anyhow::Result<()> {
 
 /// A third fault would have to wait for the end of a node's probation.
 #[test]
+#[ignore = "soak: each fault lasts until the node has stepped aside"]
 fn an_unfit_node_steps_aside() -> anyhow::Result<()> {
     run_site(0, &["--seconds", "0", "--episodes", "2", "--nemeses", "node-unmount,node-starve"])
 }
@@ -83,6 +85,7 @@ fn a_node_whose_queries_fail_steps_aside() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "soak: it waits for lookups that time out"]
 fn a_node_rejoins_while_the_name_servers_are_slow_or_dead() -> anyhow::Result<()> {
     run_site(0, &["--seconds", "0", "--episodes", "2", "--nemeses", "names-slow,names-dead"])
 }

@@ -98,7 +98,7 @@ fn all_jobs(root: &Path) -> Result<Vec<Job>> {
     let tests = ci::with_packages(root, || runner::build_tests(root, &Selection::All))?;
 
     let mut jobs = checks(root);
-    jobs.extend(with_seeds(&tests, seeds::replays(root, &tests)?));
+    jobs.extend(with_seeds(&tests, seeds::replays(root, &tests, Suite::Qualify)?));
     jobs.extend(fuzz::jobs(root)?);
     Ok(jobs)
 }
@@ -112,10 +112,10 @@ fn checks(root: &Path) -> Vec<Job> {
     ]
 }
 
-/// Each test of qualification with a fresh seed, and then the recorded seeds that the gate does not replay.
+/// Each test of qualification with a fresh seed, and then with its recorded ones.
 fn with_seeds(tests: &[Job], replays: Vec<Job>) -> Vec<Job> {
     let fresh = tests.iter().filter(|test| suites::is_in_qualification(test)).map(seeds::fresh_at_full_size);
-    fresh.chain(replays.into_iter().filter(|replay| !seeds::is_replayed_by_gate(replay))).collect()
+    fresh.chain(replays).collect()
 }
 
 fn matching(jobs: &[Job], filters: &[&str]) -> Result<Vec<Job>> {
@@ -144,8 +144,7 @@ mod tests {
         };
         let tests =
             [("a::short", Suite::Gate), ("a::random", Suite::Soak), ("a::long", Suite::Qualify)].map(test);
-        let replays =
-            tests.iter().map(|test| test.clone().with(testkit::SEED_VARIABLE, "recorded")).collect();
+        let replays = vec![tests[2].clone().with(testkit::SEED_VARIABLE, "recorded")];
 
         let mut jobs = checks(Path::new("."));
         jobs.extend(with_seeds(&tests, replays));

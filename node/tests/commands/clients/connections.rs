@@ -87,6 +87,7 @@ fn the_node_raises_its_soft_limits() {
 }
 
 #[test]
+#[ignore = "qualify: it creates 5,000 accounts"]
 fn thousands_of_accounts_receive_mail_with_1024_open_files() {
     let count = 5000;
     // Durability is not under test, so skip fsync.

@@ -278,6 +278,7 @@ fn ten_times_the_folders_take_about_ten_times_the_reads_to_adopt() {
 }
 
 #[test]
+#[ignore = "qualify: it needs thousands of deliveries"]
 fn an_account_that_only_receives_mail_gets_checkpoints() {
     let node = Node::start();
     let mut client = node.connect("lmtp");

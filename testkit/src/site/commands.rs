@@ -14,7 +14,7 @@ use crate::wait;
 
 /// How long a condition is awaited, and for how long a command is repeated.
 pub const PATIENCE: Duration = Duration::from_secs(90);
-/// A command that takes longer hangs. Some work at a low priority, such as a move, and take minutes beside other tests.
+/// How long one run of a command may take. A move copies at a low priority, and can need minutes beside other tests.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 /// The exit code for a temporary failure, such as a leader election.
 pub const EXIT_TRY_AGAIN: i32 = 75;

@@ -104,7 +104,7 @@ fn a_pair_with_maildirs_switches_goes_back_and_switches_again() {
 }
 
 #[test]
-#[ignore = "qualify: it repeats the run with Maildirs"]
+#[ignore = "qualify: it repeats the Maildir test above"]
 fn a_pair_with_mdbox_switches_goes_back_and_switches_again() {
     switch_back_and_forth("mdbox");
 }

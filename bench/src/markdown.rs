@@ -101,7 +101,7 @@ without the server's header cache, and *warm* is a repeated command.
 ";
 
 const METHOD: &str = "\
-This command repeats the measurement, with the package's `release` build and mailboxes of at most 200,000 messages:
+This command repeats the measurement, with a `release` build like the package's and mailboxes of at most 200,000 messages:
 
 ```sh
 cargo xtask bench --messages 200000 --rounds 3 --out docs/bench
